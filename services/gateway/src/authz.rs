@@ -73,6 +73,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule("/ui/upstreams", Known, Known),
     rule("/ui/rate-limits", Known, Known),
     rule("/ui/nodes/forget", Known, Known),
+    rule("/ui/delete", Known, Known),
     rule("/ui/login", Open, Open),
     rule("/ui/logout", Open, Open),
     rule("/ui/style.css", Open, Open),

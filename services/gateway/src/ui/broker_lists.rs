@@ -19,18 +19,11 @@ pub(super) trait BrokerList: DeserializeOwned {
 }
 
 impl BrokerList for api::broker::TopicList {}
-impl BrokerList for api::broker::latest::QueueList {}
 impl BrokerList for api::broker::ConsumerGroupList {}
 impl BrokerList for api::broker::TransactionList {}
 impl BrokerList for client::broker::ExchangeList {}
 
 impl BrokerList for client::broker::LiveSubscriptionList {
-    fn cursor(&self) -> Option<&str> {
-        self.cursor.as_deref()
-    }
-}
-
-impl BrokerList for api::broker::SubscriptionPage {
     fn cursor(&self) -> Option<&str> {
         self.cursor.as_deref()
     }

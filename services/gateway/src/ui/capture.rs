@@ -10,19 +10,17 @@ use super::{format, notation};
 
 const TITLE: &str = "Captured live subjects";
 
-/// Renders nothing unless the topic or queue at `path` has a capture.
-pub(super) async fn section(broker: &NodeReader<'_>, path: &str) -> Markup {
+/// The section is hidden unless the topic or queue at `path` has a capture.
+pub(super) async fn section(broker: &NodeReader<'_>, path: &str, delete_button: Markup) -> Markup {
     let content = match broker.get::<CaptureSpec>(&format!("{path}/capture")).await {
-        Ok(capture) => facts(&capture),
-        Err(problem) if problem.details().status == StatusCode::NOT_FOUND => {
-            return Markup::default();
-        }
+        Ok(capture) => facts(&capture, &delete_button),
+        Err(problem) if problem.details().status == StatusCode::NOT_FOUND => Markup::default(),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     live("capture", TITLE, &content)
 }
 
-fn facts(capture: &CaptureSpec) -> Markup {
+fn facts(capture: &CaptureSpec, delete_button: &Markup) -> Markup {
     let patterns = html! {
         @for pattern in &capture.subjects { div { (notation::name(pattern)) } }
     };
@@ -30,6 +28,7 @@ fn facts(capture: &CaptureSpec) -> Markup {
         dl {
             (format::fact("Patterns", &patterns))
             (format::fact("Acknowledges requests", &html! { (format::yes_or_no(capture.acknowledge)) }))
+            div { dd { (delete_button) } }
         }
     }
 }
@@ -40,7 +39,7 @@ mod tests {
 
     #[test]
     fn pattern_is_text() {
-        let page = facts(&CaptureSpec::new(["<b>.>"])).into_string();
+        let page = facts(&CaptureSpec::new(["<b>.>"]), &Markup::default()).into_string();
         assert!(page.contains("&lt;b&gt;.&gt;"), "{page}");
     }
 }

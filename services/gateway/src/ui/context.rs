@@ -1,8 +1,10 @@
 //! The context of a page request: the user, and requests to the services with that user's token.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use api::auth::Role;
 use api::gateway::EndpointHealth;
 use api::problem::{Code, ProblemDetails};
 use axum::extract::FromRequestParts;
@@ -45,6 +47,8 @@ pub(super) struct NodeReader<'a> {
     /// `None` if the proxy must send the request: no endpoint is healthy, or the node may rely on being
     /// on loopback.
     node: Option<String>,
+    /// True once a response has named its node.
+    is_identified: AtomicBool,
 }
 
 /// The headers and body of a request to a service, or of its response.
@@ -86,10 +90,15 @@ impl FromRequestParts<Dashboard> for PageContext {
     }
 }
 
+/// Returns false for a token that only has the role `read` or `observe`.
+pub(super) fn may_change_anything(caller: &Caller) -> bool {
+    caller.has(Role::Write) || caller.has(Role::Consume)
+}
+
 impl PageContext {
     /// Returns true if pages show the forms that change something.
     pub(super) fn shows_actions(&self) -> bool {
-        !self.caller.is_observer()
+        may_change_anything(&self.caller)
     }
 
     /// Returns a fetcher for requests to individual nodes with the user's token.
@@ -121,7 +130,8 @@ impl PageContext {
             }
             _ => false,
         };
-        NodeReader { context: self, service, node: if needs_proxy { None } else { node } }
+        let node = if needs_proxy { None } else { node };
+        NodeReader { context: self, service, node, is_identified: AtomicBool::new(false) }
     }
 
     async fn may_be_loopback(&self, service: &str, url: &str) -> bool {
@@ -193,8 +203,22 @@ impl NodeReader<'_> {
         self.parse(&self.fetch(path).await?)
     }
 
+    /// Returns true if a response has come from a node of Quartet, which names itself in each one. Any
+    /// other upstream lacks the routes under `/v1/node`.
+    pub(super) fn has_node_routes(&self) -> bool {
+        self.is_identified.load(Ordering::Relaxed)
+    }
+
     /// Sends an untraced `GET` request.
     pub(super) async fn fetch(&self, path: &str) -> Result<Payload, Problem> {
+        let response = self.send(path).await?;
+        if response.headers.contains_key(api::headers::NODE) {
+            self.is_identified.store(true, Ordering::Relaxed);
+        }
+        Ok(response)
+    }
+
+    async fn send(&self, path: &str) -> Result<Payload, Problem> {
         let service = self.service;
         let Some(node) = &self.node else {
             let request = self.context.request(service, Method::GET, path, Payload::default());

@@ -40,14 +40,14 @@ impl Form {
         }
     }
 
-    /// Fails unless the confirmation checkbox is selected.
+    /// Fails unless the user has confirmed the action, with a checkbox or on a confirmation page.
     pub(super) fn require_confirmation(&self) -> Result<(), Problem> {
         if self.get("sure") == "yes" {
             return Ok(());
         }
         Err(Problem::new(
             Code::InvalidRequest,
-            "nothing was changed; select the confirmation checkbox and submit again",
+            "nothing was changed; confirm the action and submit the form again",
         ))
     }
 }

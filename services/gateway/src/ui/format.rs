@@ -140,6 +140,13 @@ pub(super) fn backoff(Retry { initial_ms, max_ms, delays_ms }: &Retry) -> String
     }
 }
 
+/// Renders the number of replicas that exist. A cluster with too few brokers has fewer than `wanted`.
+pub(super) fn replicas(actual: &str, wanted: u32) -> Markup {
+    let target = format!("The target is {wanted}, with at most one replica on each broker");
+    let title = (wanted.to_string() != actual).then_some(target);
+    html! { span title=[title] { (actual) } }
+}
+
 /// Renders up to `max` items, separated by commas, and the number of the others.
 pub(super) fn first_few<'a, T>(
     items: &'a [T],
@@ -195,12 +202,17 @@ pub(super) fn payload(key: &str, data: Option<&RawValue>, data_base64: Option<&s
     expandable(key, &text)
 }
 
+/// Returns true if [`expandable`] collapses the text.
+pub(super) fn is_long(text: &str) -> bool {
+    text.chars().nth(COLLAPSED_CHARS).is_some()
+}
+
 /// Renders a text, collapsed to its start if it is long. `key` must be unique on the page.
 pub(super) fn expandable(key: &str, text: &str) -> Markup {
-    let start: String = text.chars().take(COLLAPSED_CHARS).collect();
-    if start.len() == text.len() {
+    if !is_long(text) {
         return html! { code.data { (text) } };
     }
+    let start: String = text.chars().take(COLLAPSED_CHARS).collect();
     html! {
         details id={ "more-" (key) } {
             summary { code.data { (start) "…" } }

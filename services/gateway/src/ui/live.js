@@ -20,6 +20,7 @@ function untraced() {
 
 // Replaces a section's content, and keeps its open details and the focus.
 function replace(part, fresh) {
+  part.hidden = fresh.hidden;
   if (part.innerHTML === fresh.innerHTML) return;
   const open = Array.from(part.querySelectorAll("details[open]"), (details) => details.id);
   const identify = (element) =>

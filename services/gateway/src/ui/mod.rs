@@ -25,6 +25,7 @@ mod upstreams;
 
 mod broker_lists;
 mod capture;
+mod deletion;
 mod messages;
 
 mod context;
@@ -40,6 +41,7 @@ mod traffic;
 mod chart;
 mod format;
 mod notation;
+mod order;
 mod page;
 mod pager;
 mod paths;
@@ -157,7 +159,7 @@ async fn mark_reads_idle(request: axum::extract::Request) -> axum::extract::Requ
 pub(crate) fn router(dashboard: Dashboard) -> Router {
     Router::new()
         .route("/ui", get(overview::page))
-        .route("/ui/queues", get(queues::list).or_post(queues::create))
+        .route("/ui/queues", get(queues::list::page).or_post(queues::list::create))
         .route("/ui/queues/{queue}", get(queues::detail))
         .route("/ui/queues/{queue}/send", post(queues::send))
         .route("/ui/queues/{queue}/redrive", post(queues::redrive))
@@ -195,6 +197,7 @@ pub(crate) fn router(dashboard: Dashboard) -> Router {
         .route("/ui/nodes/forget", post(overview::forget))
         .route("/ui/upstreams", get(upstreams::page))
         .route("/ui/rate-limits", get(rate_limits::page))
+        .route("/ui/delete", get(deletion::confirmation).or_post(deletion::submit))
         .route("/ui/login", get(login::form).or_post(login::sign_in))
         .route("/ui/logout", post(login::sign_out))
         .route("/ui/style.css", get(page::style))

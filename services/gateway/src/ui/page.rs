@@ -92,6 +92,7 @@ pub(super) enum FormOutcome {
     Sent,
     Stored,
     Deleted,
+    Removed,
     Purged,
     Redriven,
     Forgotten,
@@ -124,6 +125,7 @@ impl FlashQuery {
             FormOutcome::Stored => "Key stored.".to_owned(),
             FormOutcome::Changed => "TTL changed.".to_owned(),
             FormOutcome::Deleted => "Key deleted.".to_owned(),
+            FormOutcome::Removed => "Deleted.".to_owned(),
             FormOutcome::Forgotten => "Node forgotten.".to_owned(),
             FormOutcome::Reset => "Offsets reset.".to_owned(),
             FormOutcome::Aborted => "Transaction aborted.".to_owned(),
@@ -231,8 +233,23 @@ pub(super) fn outside_prefixes(problem: &Problem, caller: &Caller) -> Markup {
 }
 
 /// Renders a section that the script refreshes. `id` must be unique on the page.
+///
+/// A section without content is hidden. It stays in the page, so that a refresh can fill it.
 pub(super) fn live(id: &str, title: &str, content: &Markup) -> Markup {
-    html! { section id=(id) data-live { h2 { (title) } (content) } }
+    html! {
+        @if content.0.is_empty() { section id=(id) data-live hidden {} }
+        @else { section id=(id) data-live { h2 { (title) } (content) } }
+    }
+}
+
+/// Renders the heading of a resource's page, with the button that deletes the resource.
+pub(super) fn heading(title: &Markup, delete_button: &Markup) -> Markup {
+    html! { div.heading { h1 { (title) } (delete_button) } }
+}
+
+/// Renders the header of the column of buttons, which only a screen reader announces.
+pub(super) fn actions_header() -> Markup {
+    html! { th { span.unseen { "Actions" } } }
 }
 
 /// A warning on pages that show the gateway's copy of the coordinator's data.

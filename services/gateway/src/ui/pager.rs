@@ -1,10 +1,11 @@
-//! Filtering and pagination of lists that the gateway holds in full.
+//! Filtering, sorting and pagination of lists that the gateway holds in full.
 
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::format;
 use super::notation::link;
+use super::order::Order;
 
 /// Rows per page.
 pub(super) const PAGE_ROWS: usize = 50;
@@ -16,6 +17,7 @@ pub(super) struct Pager {
     /// The number of the page, starting at 1.
     page: usize,
     filter: String,
+    sort: Order,
 }
 
 impl Pager {
@@ -25,11 +27,29 @@ impl Pager {
         filter.is_empty() || name.to_lowercase().contains(&filter.to_lowercase())
     }
 
+    pub(super) const fn order(&self) -> Order {
+        self.sort
+    }
+
+    /// Renders the header of a column, as a link that sorts the list by it.
+    pub(super) fn header(&self, label: &str, order: Order) -> Markup {
+        let is_name = order == Order::Name;
+        let direction = if is_name { "ascending" } else { "descending" };
+        let url = link("", &[("filter", &self.filter), ("sort", order.parameter())]);
+        html! {
+            th.number[!is_name] aria-sort=[(self.sort == order).then_some(direction)] {
+                // An empty URL would keep the current query.
+                a href=(if url.is_empty() { "?" } else { &url }) { (label) }
+            }
+        }
+    }
+
     /// Renders the form of the filter. `hidden_fields` are the other parameters of the page.
     pub(super) fn filter_form(&self, label: &str, hidden_fields: &Markup) -> Markup {
         html! {
             form.row method="get" {
                 (hidden_fields)
+                @if self.sort != Order::default() { input type="hidden" name="sort" value=(self.sort.parameter()); }
                 label { (label) input name="filter" value=(self.filter) autocomplete="off"; }
                 button { "Filter" }
             }
@@ -44,8 +64,8 @@ impl Pager {
 
     /// Like [`Self::select`], for a page whose `url` has parameters of its own.
     pub(super) fn select_on<'a, T>(&self, url: &str, rows: &'a [T]) -> (&'a [T], Markup) {
-        let page_url =
-            |page: usize| link(url, &[("filter", &self.filter), ("page", &page.to_string())]);
+        let first_page = link(url, &[("filter", &self.filter), ("sort", self.sort.parameter())]);
+        let page_url = |page: usize| link(&first_page, &[("page", &page.to_string())]);
         let pages = rows.len().div_ceil(PAGE_ROWS).max(1);
         let page = self.page.clamp(1, pages);
         let start = (page - 1) * PAGE_ROWS;

@@ -13,8 +13,9 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use super::context::PageContext;
+use super::deletion::{Kind, Target};
 use super::format::{self, Tone};
-use super::page::{Flash, live, outdated_copy, render_page};
+use super::page::{Flash, actions_header, heading, live, outdated_copy, render_page};
 use super::pager::Pager;
 use super::reachability::{self, ProbedUpstream};
 use super::traffic::{REQUESTS, SERVER_ERRORS};
@@ -103,8 +104,9 @@ pub(super) async fn detail(
         p.quiet { "Other settings have their defaults. Header values are hidden." }
     };
     let issuers = route.auth.as_ref().map(|auth| auth.issuers()).unwrap_or_default();
+    let delete_button = Target::new(Kind::Route, name.as_bytes()).button(&context.caller);
     let main = html! {
-        h1 { "Route " (name) }
+        (heading(&html! { "Route " (name) }, &html! { @if !is_in_file { (delete_button) } }))
         (live("definition", "Definition", &definition))
         @if !issuers.is_empty() { (live("issuers", "Token issuers", &issuer_table(&issuers))) }
         @if spec.redirect.is_none() { (live("endpoints", "Endpoints", &upstreams::endpoints(&probed))) }
@@ -175,7 +177,7 @@ pub(super) async fn methods(
         (warnings(&documents, context.gateway.shared.table.load().is_loading))
         @if methods.is_empty() { p.quiet { "No methods. Register one with " code { "PUT /v1/methods/NAME" } "." } } @else {
             table {
-                thead { tr { th { "Method" } th { "Service" } th { "Endpoints" } th { "Request" } th.number { "Timeout" } th { "Options" } } }
+                thead { tr { th { "Method" } th { "Service" } th { "Endpoints" } th { "Request" } th.number { "Timeout" } th { "Options" } (actions_header()) } }
                 tbody {
                     @for (name, spec) in methods {
                         tr data-testid={ "method-" (name) } {
@@ -188,6 +190,7 @@ pub(super) async fn methods(
                                 @if let Some(idempotent) = spec.idempotent { span.attribute { @if !idempotent { "not " } "idempotent" } " " }
                                 @if spec.data_schema.is_some() { span.attribute { "schema" } }
                             }
+                            td.action { (Target::new(Kind::Method, name.as_bytes()).button(&context.caller)) }
                         }
                     }
                 }

@@ -5,15 +5,17 @@ use std::collections::BTreeSet;
 use api::auth::Role;
 use api::coordinator::{Check, InstanceStatus};
 use axum::response::Response;
+use chassis::Caller;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use client::etcd::{Instance, Mirror, Snapshot, failure_reason};
 use maud::{Markup, html};
 
 use super::context::PageContext;
+use super::deletion::{Kind, Target};
 use super::format::{self, Tone};
 use super::notation;
-use super::page::{Flash, live, outdated_copy, render_page};
+use super::page::{Flash, actions_header, live, outdated_copy, render_page};
 use super::pager::Pager;
 use super::reachability::{self, ProbedUpstream};
 use super::redact;
@@ -54,8 +56,8 @@ pub(super) async fn page(
         @else if !registered.connected { (outdated_copy()) }
         @if rows.is_empty() { p.quiet { "No registered instances." } } @else {
             table {
-                thead { tr { th { "Service" } th { "Instance" } th { "State" } th { "Address" } th { "Registry check" } th { "Tags and metadata" } } }
-                tbody { @for row in rows { (render(row, &upstreams, stored.as_deref())) } }
+                thead { tr { th { "Service" } th { "Instance" } th { "State" } th { "Address" } th { "Registry check" } th { "Tags and metadata" } (actions_header()) } }
+                tbody { @for row in rows { (render(&context.caller, row, &upstreams, stored.as_deref())) } }
             }
             (links)
         }
@@ -68,7 +70,12 @@ pub(super) async fn page(
     Ok(render_page("Services", &flash, &main))
 }
 
-fn render(row: &Row<'_>, upstreams: &[ProbedUpstream], stored: Option<&Snapshot>) -> Markup {
+fn render(
+    caller: &Caller,
+    row: &Row<'_>,
+    upstreams: &[ProbedUpstream],
+    stored: Option<&Snapshot>,
+) -> Markup {
     let Instance { value, url, .. } = row.instance;
     let reason = stored.and_then(|stored| failure_reason(stored, row.service, row.name));
     let address = parse_url(url.as_str()).map(|address| address.to_string()).unwrap_or_default();
@@ -81,6 +88,7 @@ fn render(row: &Row<'_>, upstreams: &[ProbedUpstream], stored: Option<&Snapshot>
         (_, Some(endpoint)) => endpoint.state.badge(),
         (_, None) => format::badge(Tone::Neutral, "unchecked"),
     };
+    let target = Target::new(Kind::Instance, row.name.as_bytes()).within(row.service);
     html! {
         tr data-testid={ "instance-" (row.name) } {
             td { (notation::name(row.service)) }
@@ -101,6 +109,8 @@ fn render(row: &Row<'_>, upstreams: &[ProbedUpstream], stored: Option<&Snapshot>
                     span.attribute { (name) "=" @if redact::is_secret(name, text) { (redact::HIDDEN) } @else { (text) } } " "
                 }
             }
+            // Quartet's own nodes keep their registrations for as long as they run.
+            td.action { @if !diagnosis::SERVICES.contains(&row.service) { (target.button(caller)) } }
         }
     }
 }

@@ -1,11 +1,13 @@
 //! The broker's storage limits and their usage, below the list of topics.
 
 use api::broker::{STORAGE_LIMITS, StorageLimitList, StorageLimitView};
+use chassis::Caller;
 use maud::{Markup, html};
 
 use super::context::PageContext;
+use super::deletion::{Kind, Target};
 use super::format::{self, Tone};
-use super::page::live;
+use super::page::{actions_header, live};
 
 /// Renders nothing unless the broker has storage limits.
 pub(super) async fn section(context: &PageContext) -> Markup {
@@ -19,16 +21,16 @@ pub(super) async fn section(context: &PageContext) -> Markup {
             thead {
                 tr {
                     th { "Prefix" } th.number { "Used" } th.number { "Limit" } th { "Usage" }
-                    th { "State" }
+                    th { "State" } (actions_header())
                 }
             }
-            tbody { @for limit in &list.storage_limits { (row(limit)) } }
+            tbody { @for limit in &list.storage_limits { (row(&context.caller, limit)) } }
         }
     };
     live("storage-limits", "Storage limits", &table)
 }
 
-fn row(limit: &StorageLimitView) -> Markup {
+fn row(caller: &Caller, limit: &StorageLimitView) -> Markup {
     let state = if limit.is_reached() {
         format::badge(Tone::Bad, "rejects writes")
     } else if limit.is_nearly_reached() {
@@ -44,6 +46,7 @@ fn row(limit: &StorageLimitView) -> Markup {
             td.number { (format::bytes(limit.bytes)) }
             td { meter max="100" high="80" value=(percent) aria-label="Usage" {} " " (percent) "%" }
             td { (state) }
+            td.action { (Target::new(Kind::StorageLimit, limit.prefix.as_bytes()).button(caller)) }
         }
     }
 }

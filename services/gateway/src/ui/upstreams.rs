@@ -74,6 +74,9 @@ fn row(service: &str, ProbedEndpoint { view: endpoint, state }: &ProbedEndpoint)
 }
 
 fn availability_table(services: &[AvailabilityView]) -> Markup {
+    if services.is_empty() {
+        return Markup::default();
+    }
     let duration = |seconds: Option<f64>| format::maybe(seconds, format::seconds);
     html! {
         table {

@@ -82,7 +82,7 @@ pub(in crate::ui) async fn section(context: &PageContext, consumed: ConsumedBy<'
     let page = Box::pin(ClusterPage::read::<ConsumerList>(context, &nodes, &filters, &start)).await;
     let content = html! {
         (page.warnings())
-        @if page.rows.is_empty() { p.quiet { "No consumer is connected." } } @else { (table(&page.rows)) }
+        @if !page.rows.is_empty() { (table(&page.rows)) }
         @if page.next.is_some() {
             p { a href=(notation::link(PATH, &[("search", name), ("node", "broker")])) { "All " (page.protocols.values().sum::<u64>()) " consumers" } }
         }

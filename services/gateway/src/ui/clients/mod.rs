@@ -2,6 +2,7 @@
 
 pub(super) mod connections;
 pub(super) mod consumers;
+pub(super) mod counts;
 mod nodes;
 mod webhooks;
 

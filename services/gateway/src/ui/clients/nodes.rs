@@ -23,14 +23,14 @@ use crate::ui::notation::link;
 use crate::ui::pager::PAGE_ROWS;
 
 /// The time that a page waits for a node.
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Node {
     pub(super) service: &'static str,
     /// The node's name, or its address if the name is unknown.
     pub(super) name: String,
     /// `None` for this gateway, which reads its own lists directly.
-    url: Option<String>,
+    pub(super) url: Option<String>,
 }
 
 impl Node {

@@ -13,11 +13,14 @@ use maud::{Markup, html};
 use serde_json::json;
 
 use super::{GroupRow, source};
-use crate::ui::context::{PageContext, Payload};
+use crate::ui::clients::counts::ConsumerCount;
+use crate::ui::context::{PageContext, Payload, may_change_anything};
+use crate::ui::deletion::{Kind, Target};
 use crate::ui::form::Form;
 use crate::ui::format::{self, Tone};
 use crate::ui::notation::{self, escaped, url_encoded};
-use crate::ui::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
+use crate::ui::order::{Order, SortKey};
+use crate::ui::page::{Flash, FormOutcome, heading, live, redirect_with_flash, render_page};
 use crate::ui::pager::{PAGE_ROWS, Pager};
 use crate::ui::paths;
 
@@ -65,7 +68,7 @@ pub(super) fn row(group: &ConsumerGroup) -> GroupRow<'_> {
         kind: "Kafka group",
         topics: topics(group),
         state: state(group),
-        members: Some(group.members.len()),
+        consumers: Some(ConsumerCount { known: group.members.len() as u64, is_complete: true }),
         lag: (!group.offsets.is_empty()).then_some(group.lag),
         is_lag_partial: group.offsets.iter().any(|offset| offset.lag.is_none()),
     }
@@ -96,8 +99,9 @@ pub(in crate::ui) async fn page(
             (format::fact("Assignment strategy", &notation::optional_name(Some(&group.strategy).filter(|name| !name.is_empty()))))
         }
     };
+    let delete_button = Target::new(Kind::KafkaGroup, &name).button(&context.caller);
     let main = html! {
-        h1 { "Consumer group " (notation::name(&name)) }
+        (heading(&html! { "Consumer group " (notation::name(&name)) }, &delete_button))
         (live("group", "Kafka group", &summary))
         (live("members", "Members", &member_table(&group.members)))
         (live("offsets", "Partitions", &partition_table(&group, &row.page, &pager)))
@@ -123,7 +127,7 @@ fn position_fields() -> Markup {
 
 fn member_table(members: &[GroupMember]) -> Markup {
     if members.is_empty() {
-        return html! { p.quiet { "No consumer has joined the group." } };
+        return Markup::default();
     }
     html! {
         table {
@@ -155,7 +159,7 @@ fn partition_table(group: &ConsumerGroup, page: &str, pager: &Pager) -> Markup {
     }
     let partitions: Vec<_> = partitions.into_iter().collect();
     if partitions.is_empty() {
-        return html! { p.quiet { "The group has no committed offsets and no assigned partitions." } };
+        return Markup::default();
     }
     let (rows, links) = pager.select_on(page, &partitions);
     html! {
@@ -206,8 +210,13 @@ fn section_around(content: &Markup) -> Markup {
 fn section(caller: &Caller, topic: &str, groups: &[ConsumerGroup]) -> Markup {
     let groups: Vec<_> = groups.iter().filter(|group| topics(group).contains(&topic)).collect();
     if groups.is_empty() {
-        return section_around(&html! { p.quiet { "No Kafka group reads this topic." } });
+        return section_around(&Markup::default());
     }
+    let groups = Order::Depth.sorted(&groups, |group| SortKey {
+        name: &group.name,
+        depth: lag_in(topic, group),
+        consumers: None,
+    });
     let shown = &groups[..groups.len().min(PAGE_ROWS)];
     let table = html! {
         table {
@@ -220,7 +229,7 @@ fn section(caller: &Caller, topic: &str, groups: &[ConsumerGroup]) -> Markup {
     };
     html! {
         (section_around(&table))
-        @if !caller.is_observer() {
+        @if may_change_anything(caller) {
             form.row method="post" action={ (paths::topic(topic)) "/reset" } {
                 label {
                     "Group"
@@ -232,17 +241,20 @@ fn section(caller: &Caller, topic: &str, groups: &[ConsumerGroup]) -> Markup {
     }
 }
 
+fn lag_in(topic: &str, group: &ConsumerGroup) -> Option<u64> {
+    let offsets = group.offsets.iter().filter(|offset| offset.topic == topic);
+    offsets.filter_map(|offset| offset.lag).reduce(u64::saturating_add)
+}
+
 /// Renders the lag and the members that a group has in one topic.
 fn topic_row(topic: &str, group: &ConsumerGroup) -> Markup {
     let reads_topic = |member: &&GroupMember| assignments(member).any(|(name, _)| name == topic);
     let members: Vec<_> = group.members.iter().filter(reads_topic).collect();
-    let offsets = group.offsets.iter().filter(|offset| offset.topic == topic);
-    let lag = offsets.filter_map(|offset| offset.lag).reduce(u64::saturating_add);
     html! {
         tr data-testid={ "consumer-group-" (escaped(group.name.as_bytes())) } {
             td.label { a href=(paths::kafka_group(group.name.as_bytes())) { (notation::name(&group.name)) } }
             td { (state(group)) }
-            td.number { (format::maybe(lag, format::count)) }
+            td.number { (format::maybe(lag_in(topic, group), format::count)) }
             td { (format::first_few(&members, NAMED_ITEMS, |member| member_name(member))) }
         }
     }
@@ -293,6 +305,6 @@ mod tests {
         assert!(
             section(&Caller::default(), "ab", &groups).into_string().contains(">7</td><td>–</td>")
         );
-        assert!(section(&Caller::default(), "b", &groups).into_string().contains("No Kafka group"));
+        assert!(section(&Caller::default(), "b", &groups).into_string().contains(" hidden>"));
     }
 }

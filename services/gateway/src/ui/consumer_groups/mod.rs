@@ -4,15 +4,15 @@ pub(super) mod kafka;
 mod source;
 pub(super) mod subscription;
 
-use std::cmp::Reverse;
-
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use maud::{Markup, html};
 
 pub(super) use self::source::{AllGroups, Subscriptions};
+use super::clients::counts::ConsumerCount;
 use super::context::PageContext;
+use super::order::{Order, SortKey};
 use super::page::{Flash, live, render_page};
 use super::pager::Pager;
 use super::{format, notation, paths};
@@ -30,27 +30,35 @@ struct GroupRow<'a> {
     kind: &'static str,
     topics: Vec<&'a str>,
     state: Markup,
-    /// `None` for a subscription, which has no membership.
-    members: Option<usize>,
+    /// `None` if the broker itself delivers the messages, to a webhook or an exchange.
+    consumers: Option<ConsumerCount>,
     /// `None` if no offset is committed, or the statistics cannot be read.
     lag: Option<u64>,
     /// The lag omits partitions that are down.
     is_lag_partial: bool,
 }
 
+impl GroupRow<'_> {
+    fn sort_key(&self) -> SortKey<'_> {
+        SortKey {
+            name: self.name,
+            depth: self.lag,
+            consumers: self.consumers.map(|count| count.known),
+        }
+    }
+}
+
 impl AllGroups {
-    /// Returns all groups, with the largest lag first.
     fn rows(&self) -> Vec<GroupRow<'_>> {
         let mut rows: Vec<_> = self.kafka.iter().flatten().map(kafka::row).collect();
         if let Ok(subscriptions) = &self.subscriptions {
-            rows.extend(subscriptions.available.iter().map(subscription::row));
+            for view in &subscriptions.available {
+                rows.push(subscription::row(view, subscriptions, &self.consumers));
+            }
             rows.extend(
                 subscriptions.unavailable.iter().map(|id| subscription::unavailable_row(id)),
             );
         }
-        rows.sort_by(|a, b| {
-            Reverse(a.lag).cmp(&Reverse(b.lag)).then_with(|| format::natural_order(a.name, b.name))
-        });
         rows
     }
 
@@ -66,19 +74,20 @@ impl AllGroups {
         }
     }
 
-    fn is_complete(&self) -> bool {
+    const fn is_complete(&self) -> bool {
         self.kafka.is_ok() && self.subscriptions.is_ok()
     }
 
     /// Renders the groups with the largest lag.
     pub(super) fn summary(&self) -> Markup {
         let rows = self.rows();
+        let rows = Order::Depth.sorted(&rows, GroupRow::sort_key);
         html! {
             (self.warnings())
             @if !rows.is_empty() {
-                (table(&rows[..rows.len().min(OVERVIEW_ROWS)]))
+                (table(None, &rows[..rows.len().min(OVERVIEW_ROWS)]))
                 @if rows.len() > OVERVIEW_ROWS { p { a href=(PATH) { "All " (format::counted(rows.len() as u64, "consumer group")) } } }
-            } @else if self.is_complete() { p.quiet { "No consumer groups or subscriptions." } }
+            }
         }
     }
 }
@@ -96,24 +105,35 @@ pub(super) async fn list(
     rows.retain(|row| {
         pager.matches(row.name) || row.topics.iter().any(|topic| pager.matches(topic))
     });
+    let rows = pager.order().sorted(&rows, GroupRow::sort_key);
     let (rows, links) = pager.select(&rows);
     let content = html! {
         (groups.warnings())
-        @if !rows.is_empty() { (table(rows)) (links) }
+        @if !rows.is_empty() { (table(Some(&pager), rows)) (links) }
         @else if groups.is_complete() { p.quiet { "No matching consumer groups or subscriptions." } }
     };
     let main = html! {
         h1 { "Consumer groups" }
         (pager.filter_form("Group or topic contains", &Markup::default()))
-        (live("groups", "Kafka groups and subscriptions, largest lag first", &content))
+        (live("groups", &pager.order().title("Kafka groups and subscriptions", "lag"), &content))
     };
     Ok(render_page("Consumer groups", &flash, &main))
 }
 
-fn table(rows: &[GroupRow<'_>]) -> Markup {
+/// The columns can be sorted if the table has a `pager`.
+fn table(pager: Option<&Pager>, rows: &[&GroupRow<'_>]) -> Markup {
+    let header = |label: &str, order| match pager {
+        Some(pager) => pager.header(label, order),
+        None => html! { th.number[order != Order::Name] { (label) } },
+    };
     html! {
         table {
-            thead { tr { th { "Group" } th.number { "Lag" } th { "State" } th { "Type" } th { "Topics" } th.number { "Members" } } }
+            thead {
+                tr {
+                    (header("Group", Order::Name)) (header("Lag", Order::Depth)) th { "State" } th { "Type" } th { "Topics" }
+                    (header("Consumers", Order::Consumers))
+                }
+            }
             tbody {
                 @for row in rows {
                     tr data-testid="group" {
@@ -124,7 +144,7 @@ fn table(rows: &[GroupRow<'_>]) -> Markup {
                         td {
                             (format::first_few(&row.topics, NAMED_TOPICS, |topic| html! { a href=(paths::topic(topic)) { (notation::name(topic)) } }))
                         }
-                        td.number { (format::maybe(row.members, |members| members.to_string())) }
+                        td.number { @if let Some(count) = row.consumers { (count.render()) } @else { "–" } }
                     }
                 }
             }

@@ -1,17 +1,19 @@
 //! Reads all consumer groups and subscriptions from the broker.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::broker::latest::{SubscriptionList, SubscriptionView};
+use api::broker::latest::SubscriptionView;
 use api::broker::{
-    ALL_SUBSCRIPTIONS, CONSUMER_GROUPS, ConsumerGroup, ConsumerGroupList, SubscriptionPage, TOPICS,
-    TopicList,
+    ALL_SUBSCRIPTIONS, CONSUMER_GROUPS, ConsumerGroup, ConsumerGroupList, TOPICS, TopicList,
 };
 use api::problem::Code;
 use chassis::problem::Problem;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 
+use super::subscription::SubscriptionListResponse;
+use crate::ui::clients::counts::ConsumerCounts;
 use crate::ui::context::{NodeReader, PageContext};
 use crate::ui::{broker_lists, paths};
 
@@ -25,12 +27,15 @@ const CONCURRENCY: usize = 8;
 pub(in crate::ui) struct AllGroups {
     pub(in crate::ui) kafka: Result<Vec<ConsumerGroup>, Problem>,
     pub(in crate::ui) subscriptions: Result<Subscriptions, Problem>,
+    pub(super) consumers: ConsumerCounts,
 }
 
 /// The subscriptions of all topics.
 #[derive(Default)]
 pub(in crate::ui) struct Subscriptions {
     pub(in crate::ui) available: Vec<SubscriptionView>,
+    /// Those that forward to an exchange, as `TOPIC/NAME`.
+    forwarding: BTreeSet<String>,
     /// Those whose statistics cannot be read, as `TOPIC/NAME`.
     pub(in crate::ui) unavailable: Vec<String>,
     /// The broker has further subscriptions.
@@ -39,11 +44,12 @@ pub(in crate::ui) struct Subscriptions {
 
 impl AllGroups {
     pub(in crate::ui) async fn read(context: &PageContext, timeout: Duration) -> Self {
-        let (kafka, subscriptions) = tokio::join!(
+        let (kafka, subscriptions, consumers) = tokio::join!(
             Box::pin(within(timeout, kafka_groups(context))),
             Box::pin(Subscriptions::read(context, timeout)),
+            ConsumerCounts::of_topics(context),
         );
-        Self { kafka, subscriptions }
+        Self { kafka, subscriptions, consumers }
     }
 }
 
@@ -88,14 +94,28 @@ impl Subscriptions {
         within(timeout, read).await
     }
 
-    fn of_pages(pages: Vec<SubscriptionPage>) -> Self {
+    fn of_pages(pages: Vec<SubscriptionListResponse>) -> Self {
         let is_truncated = pages.last().is_some_and(|page| page.cursor.is_some());
         let mut all = Self { is_truncated, ..Self::default() };
         for page in pages {
-            all.available.extend(page.subscriptions);
-            all.unavailable.extend(page.unavailable);
+            all.add(page);
         }
         all
+    }
+
+    fn add(&mut self, page: SubscriptionListResponse) {
+        for subscription in page.subscriptions {
+            let view = subscription.view;
+            if subscription.forward.is_some() {
+                self.forwarding.insert(format!("{}/{}", view.topic, view.name));
+            }
+            self.available.push(view);
+        }
+        self.unavailable.extend(page.unavailable);
+    }
+
+    pub(super) fn is_forwarding(&self, subscription: &SubscriptionView) -> bool {
+        self.forwarding.contains(&format!("{}/{}", subscription.topic, subscription.name))
     }
 
     async fn read_by_topic(broker: &NodeReader<'_>) -> Result<Self, Problem> {
@@ -106,12 +126,12 @@ impl Subscriptions {
         let mut reads = Vec::new();
         for topic in &topics {
             let path = format!("{}/subscriptions", paths::topic_api(&topic.name));
-            reads.push(async move { broker.get::<SubscriptionList>(&path).await });
+            reads.push(async move { broker.get::<SubscriptionListResponse>(&path).await });
         }
         let lists: Vec<_> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
         for (topic, list) in topics.iter().zip(lists) {
             match list {
-                Ok(list) => all.available.extend(list.subscriptions),
+                Ok(list) => all.add(list),
                 Err(_) => {
                     let ids =
                         topic.subscriptions.iter().map(|name| format!("{}/{name}", topic.name));

@@ -8,31 +8,45 @@ use chassis::problem::Problem;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::GroupRow;
+use super::{GroupRow, Subscriptions};
 use crate::rpc::template::encode;
+use crate::ui::broker_lists::BrokerList;
 use crate::ui::clients::consumers::{self, ConsumedBy};
+use crate::ui::clients::counts::ConsumerCounts;
 use crate::ui::context::PageContext;
+use crate::ui::deletion::{Kind, Target};
 use crate::ui::format::{self, Tone};
-use crate::ui::page::{Flash, live, render_page};
+use crate::ui::order::{Order, SortKey};
+use crate::ui::page::{Flash, heading, live, render_page};
 use crate::ui::pager::PAGE_ROWS;
 use crate::ui::{exchanges, notation, paths, redact};
 
 /// A subscription with the setting that is not part of its `config`.
 #[derive(Deserialize)]
-struct SubscriptionResponse {
+pub(super) struct SubscriptionResponse {
     #[serde(flatten)]
-    view: SubscriptionView,
-    forward: Option<Forward>,
+    pub(super) view: SubscriptionView,
+    pub(super) forward: Option<Forward>,
 }
 
+/// The subscriptions of one topic, or a page of those of all topics.
 #[derive(Deserialize)]
 pub(in crate::ui) struct SubscriptionListResponse {
-    subscriptions: Vec<SubscriptionResponse>,
+    pub(super) subscriptions: Vec<SubscriptionResponse>,
+    #[serde(default)]
+    pub(super) unavailable: Vec<String>,
+    pub(super) cursor: Option<String>,
+}
+
+impl BrokerList for SubscriptionListResponse {
+    fn cursor(&self) -> Option<&str> {
+        self.cursor.as_deref()
+    }
 }
 
 /// The exchange to which a subscription publishes its messages.
 #[derive(Deserialize)]
-struct Forward {
+pub(super) struct Forward {
     exchange: String,
     routing_key: Option<String>,
 }
@@ -54,15 +68,25 @@ pub(in crate::ui) fn state(subscription: &SubscriptionView) -> Markup {
     }
 }
 
-pub(super) fn row(subscription: &SubscriptionView) -> GroupRow<'_> {
-    let is_webhook = subscription.config.push.is_some();
+pub(super) fn row<'a>(
+    subscription: &'a SubscriptionView,
+    all: &Subscriptions,
+    counts: &ConsumerCounts,
+) -> GroupRow<'a> {
+    let (kind, consumers) = if subscription.config.push.is_some() {
+        ("webhook", None)
+    } else if all.is_forwarding(subscription) {
+        ("forward", None)
+    } else {
+        ("subscription", Some(counts.subscription(&subscription.topic, &subscription.name)))
+    };
     GroupRow {
         name: &subscription.name,
         page: paths::subscription(&subscription.topic, &subscription.name),
-        kind: if is_webhook { "webhook" } else { "subscription" },
+        kind,
         topics: vec![&subscription.topic],
         state: state(subscription),
-        members: None,
+        consumers,
         lag: Some(subscription.stats.lag),
         is_lag_partial: false,
     }
@@ -77,7 +101,7 @@ pub(super) fn unavailable_row(id: &str) -> GroupRow<'_> {
         kind: "subscription",
         topics: vec![topic],
         state: format::badge(Tone::Bad, "unavailable"),
-        members: None,
+        consumers: None,
         lag: None,
         is_lag_partial: false,
     }
@@ -93,19 +117,26 @@ fn delivery(subscription: &SubscriptionResponse) -> Markup {
     }
 }
 
-/// Renders the subscriptions of one topic.
-pub(in crate::ui) fn topic_table(topic: &str, list: SubscriptionListResponse) -> Markup {
-    let mut subscriptions = list.subscriptions;
+/// Renders the subscriptions of one topic, with the largest lag first.
+pub(in crate::ui) fn topic_table(
+    topic: &str,
+    list: &SubscriptionListResponse,
+    counts: &ConsumerCounts,
+) -> Markup {
+    let subscriptions = Order::Depth.sorted(&list.subscriptions, |response| SortKey {
+        name: &response.view.name,
+        depth: Some(response.view.stats.lag),
+        consumers: None,
+    });
     if subscriptions.is_empty() {
-        return html! { p.quiet { "No subscriptions." } };
+        return Markup::default();
     }
-    subscriptions.sort_by(|a, b| format::natural_order(&a.view.name, &b.view.name));
     html! {
         table {
             thead {
                 tr {
-                    th { "Subscription" } th.number { "Lag" } th.number { "In flight" } th.number { "Oldest" } th.number { "Redelivered" }
-                    th.number { "Dead-lettered" } th.number { "Dropped" } th { "State" } th { "Delivery" }
+                    th { "Subscription" } th.number { "Lag" } th.number { "Consumers" } th.number { "In flight" } th.number { "Oldest" }
+                    th.number { "Redelivered" } th.number { "Dead-lettered" } th.number { "Dropped" } th { "State" } th { "Delivery" }
                 }
             }
             tbody {
@@ -114,7 +145,12 @@ pub(in crate::ui) fn topic_table(topic: &str, list: SubscriptionListResponse) ->
                     @let stats = &subscription.stats;
                     tr {
                         td { a href=(paths::subscription(topic, &subscription.name)) { (subscription.name) } }
-                        td.number { (format::count(stats.lag)) } td.number { (format::count(stats.in_flight)) }
+                        td.number { (format::count(stats.lag)) }
+                        td.number {
+                            @if response.forward.is_some() || subscription.config.push.is_some() { "–" }
+                            @else { (counts.subscription(topic, &subscription.name).render()) }
+                        }
+                        td.number { (format::count(stats.in_flight)) }
                         td.number { (format::maybe(stats.oldest_unacked_seconds, format::seconds)) }
                         td.number { (format::count(stats.redelivered)) }
                         td.number.bad[stats.dead_lettered > 0] { (format::count(stats.dead_lettered)) }
@@ -144,11 +180,13 @@ pub(in crate::ui) async fn page(
         (None, None) => consumers::section(&context, consumed).await,
         _ => Markup::default(),
     };
+    let title = html! { "Subscription " (name) " of " a href=(paths::topic(&topic)) { (topic) } };
+    let target = Target::new(Kind::Subscription, name.as_bytes()).within(&topic);
     let main = html! {
-        h1 { "Subscription " (name) " of " a href=(paths::topic(&topic)) { (topic) } }
+        (heading(&title, &target.button(&context.caller)))
         (live("statistics", "Statistics", &statistics(subscription)))
-        (live("settings", "Settings", &settings(&response)))
         (consumers)
+        (live("settings", "Settings", &settings(&response)))
     };
     Ok(render_page(&format!("Consumer groups: {name}"), &flash, &main))
 }

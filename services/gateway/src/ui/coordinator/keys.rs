@@ -6,13 +6,15 @@ use api::coordinator::{KeyPage, KeyValue, LeaseId, Text};
 use api::gateway::{METHOD_KEYS, ROUTE_KEYS};
 use api::headers::LEASE_TTL;
 use axum::response::Response;
+use chassis::Caller;
 use chassis::problem::Problem;
 use http::{HeaderMap, Uri};
 use maud::{Markup, html};
 
 use super::{KeyRange, SERVICE, allow_forbidden, key_text};
 use crate::ui::context::PageContext;
-use crate::ui::page::{Flash, live, render_page};
+use crate::ui::deletion::{Kind, Target};
+use crate::ui::page::{Flash, actions_header, live, render_page};
 use crate::ui::pager::PAGE_ROWS;
 use crate::ui::{format, redact};
 
@@ -25,7 +27,8 @@ pub(in crate::ui) async fn page(
     let coordinator = context.reader(SERVICE).await?;
     let response = coordinator.fetch(&range.request(&range.start, PAGE_ROWS)).await;
     let content = response.and_then(|response| {
-        Ok(table(&coordinator.parse(&response)?, &lease_ttls(&response.headers), &range))
+        let keys = coordinator.parse(&response)?;
+        Ok(table(&context.caller, &keys, &lease_ttls(&response.headers), &range))
     });
     let content = allow_forbidden(&context, content)?;
     let main = html! {
@@ -48,11 +51,16 @@ fn lease_ttls(headers: &HeaderMap) -> BTreeMap<LeaseId, u64> {
     ttls
 }
 
-fn table(keys: &KeyPage, ttls: &BTreeMap<LeaseId, u64>, range: &KeyRange) -> Markup {
+fn table(
+    caller: &Caller,
+    keys: &KeyPage,
+    ttls: &BTreeMap<LeaseId, u64>,
+    range: &KeyRange,
+) -> Markup {
     html! {
         @if keys.kvs.is_empty() { p.quiet { "No matching keys." } } @else {
             table {
-                thead { tr { th { "Key" } th { "Value" } th.number { "TTL" } th.number { "Version" } th.number { "Mod revision" } th.number { "Lease" } } }
+                thead { tr { th { "Key" } th { "Value" } th.number { "TTL" } th.number { "Version" } th.number { "Mod revision" } th.number { "Lease" } (actions_header()) } }
                 tbody {
                     @for entry in &keys.kvs {
                         @let key = key_text(&entry.key);
@@ -68,6 +76,7 @@ fn table(keys: &KeyPage, ttls: &BTreeMap<LeaseId, u64>, range: &KeyRange) -> Mar
                             td.number { (entry.version) }
                             td.number { (entry.mod_revision) }
                             td.number { code { (format::maybe(entry.lease, |lease| lease.to_string())) } }
+                            td.action { (Target::new(Kind::CoordinatorKey, &entry.key.decode().unwrap_or_default()).button(caller)) }
                         }
                     }
                 }

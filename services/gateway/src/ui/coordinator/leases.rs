@@ -2,6 +2,7 @@
 
 use api::coordinator::{Lease, LeaseList};
 use axum::response::Response;
+use chassis::Caller;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use futures_util::{StreamExt as _, stream};
@@ -9,8 +10,9 @@ use maud::{Markup, html};
 
 use super::{CONCURRENCY, SERVICE, key_text};
 use crate::ui::context::{NodeReader, PageContext};
+use crate::ui::deletion::{Kind, Target};
 use crate::ui::format;
-use crate::ui::page::{Flash, live, render_page};
+use crate::ui::page::{Flash, actions_header, live, render_page};
 use crate::ui::pager::Pager;
 
 /// Number of keys that are shown for a lease.
@@ -28,13 +30,13 @@ pub(in crate::ui) async fn page(
     let (leases, links) = pager.select(&leases);
     let mut reads = Vec::new();
     for lease in leases {
-        reads.push(row(&coordinator, lease));
+        reads.push(row(&context.caller, &coordinator, lease));
     }
     let rows: Vec<Markup> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
     let content = html! {
         @if rows.is_empty() { p.quiet { "No leases." } } @else {
             table {
-                thead { tr { th { "Lease" } th.number { "TTL" } th.number { "Remaining" } th { "Keys" } } }
+                thead { tr { th { "Lease" } th.number { "TTL" } th.number { "Remaining" } th { "Keys" } (actions_header()) } }
                 tbody { @for row in rows { (row) } }
             }
             (links)
@@ -44,7 +46,7 @@ pub(in crate::ui) async fn page(
     Ok(render_page("Leases", &flash, &main))
 }
 
-async fn row(coordinator: &NodeReader<'_>, lease: &Lease) -> Markup {
+async fn row(caller: &Caller, coordinator: &NodeReader<'_>, lease: &Lease) -> Markup {
     let details = coordinator.get::<Lease>(&format!("/v1/leases/{}", lease.id)).await;
     let duration = |seconds: u64| format!("{} s", format::count(seconds));
     html! {
@@ -64,6 +66,7 @@ async fn row(coordinator: &NodeReader<'_>, lease: &Lease) -> Markup {
                     Err(problem) => span.quiet { (problem.details().detail) },
                 }
             }
+            td.action { (Target::new(Kind::Lease, lease.id.to_string().as_bytes()).button(caller)) }
         }
     }
 }

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::{SERVICE, path_of};
 use crate::rpc::template::encode;
-use crate::ui::context::{PageContext, Payload};
+use crate::ui::context::{PageContext, Payload, may_change_anything};
 use crate::ui::form::Form;
 use crate::ui::page::{FormOutcome, redirect_with_flash};
 use crate::ui::pager::Pager;
@@ -20,21 +20,24 @@ use crate::ui::{format, notation, paths};
 
 /// Renders the bindings whose source is one exchange.
 pub(super) fn of_exchange(caller: &Caller, mut bindings: Vec<Binding>, pager: &Pager) -> Markup {
+    if bindings.is_empty() {
+        return Markup::default();
+    }
     bindings.retain(|Binding { spec, .. }| {
         pager.matches(&spec.destination) || pager.matches(&spec.routing_key)
     });
     bindings.sort_by(|a, b| format::natural_order(&a.spec.destination, &b.spec.destination));
     let (rows, links) = pager.select(&bindings);
     html! {
-        @if rows.is_empty() { p.quiet { "No bindings." } } @else {
+        @if rows.is_empty() { p.quiet { "No matching bindings." } } @else {
             table {
-                thead { tr { th { "Destination" } th { "Routing key" } th { "Arguments" } @if !caller.is_observer() { th { "Action" } } } }
+                thead { tr { th { "Destination" } th { "Routing key" } th { "Arguments" } @if may_change_anything(caller) { th { "Action" } } } }
                 tbody {
                     @for binding in rows {
                         tr data-testid="binding" {
                             td.key { (destination(&binding.spec)) }
                             (selector_cells(&binding.spec))
-                            @if !caller.is_observer() {
+                            @if may_change_anything(caller) {
                                 td {
                                     form method="post" action={ (paths::exchange(&binding.source)) "/unbind" } {
                                         input type="hidden" name="id" value=(binding.id);

@@ -11,10 +11,11 @@ use maud::{Markup, html};
 use serde_json::json;
 
 use super::context::{PageContext, Payload};
+use super::deletion::{Kind, Target};
 use super::form::Form;
 use super::format::{self, Tone};
 use super::notation::{self, url_encoded};
-use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
+use super::page::{Flash, FormOutcome, heading, live, redirect_with_flash, render_page};
 use super::pager::Pager;
 use super::{broker_lists, paths};
 use crate::rpc::template::encode;
@@ -112,11 +113,13 @@ pub(super) async fn detail(
     let (exchange, list) =
         tokio::join!(broker.get::<Exchange>(&path), broker.get::<BindingList>(&bindings_path));
     let exchange = exchange?;
+    let target = Target::new(Kind::Exchange, name.as_bytes());
+    let delete_button = html! { @if !exchange.built_in { (target.button(&context.caller)) } };
     let main = html! {
-        h1 { "Exchange " (notation::name(&name)) }
+        (heading(&html! { "Exchange " (notation::name(&name)) }, &delete_button))
         (live("settings", "Settings", &settings(&exchange)))
         (live("bindings", "Bindings", &bindings::of_exchange(&context.caller, list?.bindings, &pager)))
-        (pager.filter_form("Destination or key contains", &Markup::default()))
+        @if exchange.bindings > 0 { (pager.filter_form("Destination or key contains", &Markup::default())) }
         @if context.shows_actions() {
             h2 { "Add a binding" }
             (bindings::form(&exchange))

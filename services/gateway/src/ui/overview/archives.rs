@@ -7,9 +7,7 @@ use crate::ui::format::{self, Tone};
 
 pub(super) fn render(reports: &[ArchiveReport]) -> Markup {
     html! {
-        @if reports.is_empty() {
-            p.quiet { "No node has reported the state of its backup." }
-        } @else {
+        @if !reports.is_empty() {
             table {
                 thead { tr { th { "Service" } th { "State" } th.number { "Age of the newest recoverable point" } } }
                 tbody { @for report in reports { (row(report)) } }

@@ -67,10 +67,7 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
     let coordinators = with_copies("coordinator", tables::coordinators(&survey.nodes, &nodes));
     let brokers = with_copies("broker", tables::brokers(&survey.nodes, &nodes));
     let replicas = with_copies("replica", tables::replicas(&survey.nodes, &nodes));
-    let groups = match &groups {
-        Some(groups) => groups.summary(),
-        None => html! { p.quiet { "No broker is available." } },
-    };
+    let groups = groups.as_ref().map(AllGroups::summary).unwrap_or_default();
     let main = html! {
         h1.unseen { "Overview" }
         section #health data-live { (verdict) }

@@ -127,7 +127,7 @@ fn table(
 ) -> Markup {
     let nodes: Vec<&Node<'_>> = nodes.iter().filter(|node| node.service == service).collect();
     if nodes.is_empty() {
-        return html! { p.quiet { "This gateway knows no node of the service." } };
+        return Markup::default();
     }
     html! {
         table.nodes {

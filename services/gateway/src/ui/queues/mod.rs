@@ -1,160 +1,113 @@
-//! The queue pages: statistics, waiting messages, and forms to send, redrive and purge.
+//! The page of a queue: statistics, waiting messages, and forms to send, redrive and purge.
 
+pub(super) mod list;
 mod routing;
 
-use api::broker::latest::{QueueList, QueueView};
-use api::broker::{Overflow, Peeked, Purged, QUEUES, Redriven};
+use api::auth::Role;
+use api::broker::latest::QueueView;
+use api::broker::{Overflow, Peeked, Purged, Redriven};
 use api::headers::PRIORITY;
 use axum::response::Response;
+use chassis::Caller;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
 use client::broker::QueueDetails;
-use http::{HeaderName, HeaderValue, Method};
+use http::{HeaderName, HeaderValue, Method, Uri};
 use maud::{Markup, html};
 
 use super::clients::consumers::{self, ConsumedBy};
 use super::context::{PageContext, Payload};
+use super::deletion::{Kind, Target};
 use super::form::Form;
 use super::history::Series;
-use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
+use super::page::{Flash, FormOutcome, heading, live, redirect_with_flash, render_page};
 use super::pager::Pager;
-use super::{Dashboard, broker_lists, capture, chart, format, notation, paths};
+use super::{Dashboard, capture, chart, format, notation, paths};
 use crate::rpc::template::encode;
 
 const SERVICE: &str = "broker";
-/// Number of messages that a queue's page shows.
-const PEEK_LIMIT: u32 = 50;
-/// Maximum length of the name of a queue without options.
-const MAX_PLAIN_NAME_BYTES: usize = 80;
-
-pub(super) async fn list(
-    context: PageContext,
-    Query(pager): Query<Pager>,
-    flash: Flash,
-) -> Result<Response, Problem> {
-    let broker = context.reader(SERVICE).await?;
-    let lists = broker_lists::read::<QueueList>(&context, &broker, QUEUES).await?;
-    let mut queues: Vec<QueueView> = lists.into_iter().flat_map(|list| list.queues).collect();
-    queues.retain(|queue| pager.matches(&queue.name));
-    queues.sort_by(|a, b| format::natural_order(&a.name, &b.name));
-    let (queues, links) = pager.select(&queues);
-    let rows = queues.iter().map(|queue| (queue, context.dashboard.queue_series(queue)));
-    let table = html! {
-        table {
-            thead {
-                tr {
-                    th { "Queue" } th.number { "Messages" } th.number { "Ready" } th.number { "In flight" }
-                    th.number { "Delayed" } th.number { "Sent" } th.number { "Acked" } th.number { "Oldest" }
-                    th.number { "Dead-lettered" } th.number { "Dropped" }
-                }
-            }
-            tbody {
-                @for (queue, series) in rows {
-                    @let stats = &queue.stats;
-                    tr data-testid={ "queue-" (queue.name) } {
-                        td.label { a href=(paths::queue(&queue.name)) { (notation::name(&queue.name)) } }
-                        td.number { (format::count(stats.messages)) }
-                        td.number { (format::count(stats.ready)) }
-                        td.number { (format::count(stats.in_flight)) }
-                        td.number { (format::count(stats.delayed)) }
-                        td.number { (format::rate(series.rate(SENT))) }
-                        td.number { (format::rate(series.rate(ACKED))) }
-                        td.number { (format::maybe(stats.oldest_age_seconds, format::seconds)) }
-                        td.number.bad[stats.dead_lettered > 0] { (format::count(stats.dead_lettered)) }
-                        td.number.bad[stats.lost() > 0] { (format::count(stats.lost())) }
-                    }
-                }
-            }
-        }
-        @if queues.is_empty() { p.quiet { "No queues." } }
-        (links)
-    };
-    let create = html! {
-        form.row method="post" {
-            label { "New queue" input name="name" required autocomplete="off"; }
-            button { "Create" }
-        }
-    };
-    let main = html! {
-        h1 { "Queues" }
-        (pager.filter_form("Name contains", &Markup::default()))
-        (live("queues", "Queues by name", &table))
-        @if context.shows_actions() {
-            h2 { "Create a queue" }
-            (create)
-        }
-    };
-    Ok(render_page("Queues", &flash, &main))
-}
+/// Number of messages that a queue's page shows at first.
+const PEEK_LIMIT: usize = 10;
+/// Number of messages that it shows with `?messages=more`.
+const LONG_PEEK_LIMIT: usize = 50;
 
 pub(super) async fn detail(
     context: PageContext,
     Path(name): Path<String>,
+    uri: Uri,
     Query(pager): Query<Pager>,
     flash: Flash,
 ) -> Result<Response, Problem> {
     let path = path_of(&name);
-    let peek = format!("{path}/peek?limit={PEEK_LIMIT}");
+    let shows_more = notation::query_name(&uri, "messages") == b"more";
+    let peek =
+        format!("{path}/peek?limit={}", if shows_more { LONG_PEEK_LIMIT } else { PEEK_LIMIT });
+    let delete_button = |kind| Target::new(kind, name.as_bytes()).button(&context.caller);
     let broker = context.reader(SERVICE).await?;
     let (details, peeked, routing, capture) = tokio::join!(
         broker.get::<QueueDetails>(&path),
         broker.get::<Peeked>(&peek),
         Box::pin(routing::sections(&broker, &path, &pager)),
-        Box::pin(capture::section(&broker, &path)),
+        Box::pin(capture::section(&broker, &path, delete_button(Kind::QueueCapture))),
     );
     let details = details?;
     let queue = &details.queue;
     let series = context.dashboard.queue_series(queue);
     let consumers = consumers::section(&context, ConsumedBy::Queue(&name)).await;
     let messages = match &peeked {
+        Ok(Peeked { messages }) if messages.is_empty() => Markup::default(),
         Ok(Peeked { messages }) => html! {
-            @if !messages.is_empty() { (context.dashboard.queue_messages(messages)) }
-            p.quiet { "Showing " (messages.len()) " of " (format::count(queue.stats.messages)) " messages." }
+            (context.dashboard.queue_messages(messages))
+            @if queue.stats.messages > messages.len() as u64 {
+                nav.pager aria-label="Messages" {
+                    span.quiet { "Showing " (messages.len()) " of " (format::count(queue.stats.messages)) " messages." }
+                    @if !shows_more && messages.len() == PEEK_LIMIT { a href={ (paths::queue(&name)) "?messages=more" } { "Show more" } }
+                }
+            }
         },
         // A user with only write access still sees the rest of the page.
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let main = html! {
-        h1 { "Queue " (notation::name(&queue.name)) }
-        (live("depth", "Statistics", &statistics(queue, details.pinned_bytes, &series)))
-        (live("settings", "Settings", &settings(&details)))
-        (capture)
+        (heading(&html! { "Queue " (notation::name(&queue.name)) }, &delete_button(Kind::Queue)))
+        (live("depth", "Statistics", &statistics(queue)))
+        (live("waiting", "Messages in delivery order", &messages))
         (consumers)
         (routing)
-        (live("waiting", "Messages in delivery order", &messages))
+        (capture)
+        (live("traffic", "Traffic", &charts(&series)))
+        (live("settings", "Settings", &settings(&details)))
+        (live("replication", "Replication", &replication(&details)))
         @if context.shows_actions() {
             h2 { "Actions" }
-            (forms(queue))
+            (forms(&context.caller, queue))
         }
     };
     Ok(render_page(&format!("Queues: {name}"), &flash, &main))
 }
 
-fn statistics(queue: &QueueView, pinned_bytes: Option<u64>, series: &Series) -> Markup {
+fn statistics(queue: &QueueView) -> Markup {
     let stats = &queue.stats;
+    // Most queues never count any of these.
+    let rare_counts = [
+        ("Delayed", stats.delayed),
+        ("Redelivered", stats.redelivered),
+        ("Dead-lettered", stats.dead_lettered),
+        ("Dropped (expired)", stats.expired),
+        ("Dropped (max deliveries)", stats.discarded),
+        ("Dropped (queue full)", stats.dropped),
+        ("Rejected (queue full)", stats.refused),
+    ];
     html! {
         dl {
             (format::fact("Messages", &html! { (format::count(stats.messages)) " (" (format::bytes(stats.bytes)) ")" }))
-            (format::fact("Pinned in the log", &html! { (format::maybe(pinned_bytes, format::bytes)) }))
             (format::fact("Ready", &html! { (format::count(stats.ready)) }))
             (format::fact("In flight", &html! { (format::count(stats.in_flight)) }))
-            (format::fact("Delayed", &html! { (format::count(stats.delayed)) }))
             (format::fact("Oldest", &html! { (format::maybe(stats.oldest_age_seconds, format::seconds)) }))
-            (format::fact("Redelivered", &html! { (format::count(stats.redelivered)) }))
-            (format::fact("Dead-lettered", &html! { (format::count(stats.dead_lettered)) }))
-            (format::fact("Dropped (expired)", &html! { (format::count(stats.expired)) }))
-            (format::fact("Dropped (max deliveries)", &html! { (format::count(stats.discarded)) }))
-            (format::fact("Dropped (queue full)", &html! { (format::count(stats.dropped)) }))
-            (format::fact("Rejected (queue full)", &html! { (format::count(stats.refused)) }))
-            @if let Some(leader) = queue.placement.as_ref().and_then(|group| group.leader.as_ref()) {
-                (format::fact("Leader", &html! { (leader) }))
-            }
-            @if let Some(term) = queue.placement.as_ref().and_then(|group| group.term) {
-                (format::fact("Term", &html! { (term) }))
-            }
+            @for (name, count) in rare_counts { @if count > 0 { (format::fact(name, &html! { (format::count(count)) })) } }
         }
         @if stats.by_priority.len() > 1 {
-            table {
+            table.collection {
                 thead { tr { th.number { "Priority" } th.number { "Ready" } th.number { "In flight" } th.number { "Delayed" } } }
                 tbody {
                     @for depth in &stats.by_priority {
@@ -166,9 +119,27 @@ fn statistics(queue: &QueueView, pinned_bytes: Option<u64>, series: &Series) -> 
                 }
             }
         }
+    }
+}
+
+fn charts(series: &Series) -> Markup {
+    html! {
         div.charts {
             (chart::over_time("Messages", &[("all", series.values(MESSAGES))]))
             (chart::over_time("Messages per second", &[("sent", series.rates(SENT)), ("acked", series.rates(ACKED))]))
+        }
+    }
+}
+
+fn replication(details: &QueueDetails) -> Markup {
+    let Some(group) = &details.queue.placement else { return Markup::default() };
+    let replicas = format::replicas(&group.replicas.len().to_string(), group.wanted.into());
+    html! {
+        dl {
+            (format::fact("Replicas", &html! { (replicas) " (" (group.replicas.join(", ")) ")" }))
+            (format::fact("Leader", &html! { (group.leader.as_deref().unwrap_or("–")) }))
+            @if let Some(term) = group.term { (format::fact("Term", &html! { (term) })) }
+            @if let Some(bytes) = details.pinned_bytes { (format::fact("Pinned in the log", &html! { (format::bytes(bytes)) })) }
         }
     }
 }
@@ -194,7 +165,6 @@ fn settings(details: &QueueDetails) -> Markup {
         ("Max in flight", format::limit(spec.max_in_flight.map(format::count))),
         ("Max priority", format::maybe(spec.max_priority, |priority| priority.to_string())),
         ("FIFO", format::yes_or_no(spec.fifo)),
-        ("Replicas", format::maybe(spec.replicas, |replicas| replicas.to_string())),
     ];
     let dead_letter = html! {
         @match &spec.dead_letter {
@@ -211,10 +181,9 @@ fn settings(details: &QueueDetails) -> Markup {
     }
 }
 
-fn forms(queue: &QueueView) -> Markup {
-    let url = |action: &str| format!("{}/{action}", paths::queue(&queue.name));
+fn forms(caller: &Caller, queue: &QueueView) -> Markup {
     html! {
-        form method="post" action=(url("send")) {
+        form method="post" action={ (paths::queue(&queue.name)) "/send" } {
             label { "Message" textarea name="data" rows="3" required {} }
             div.row {
                 label { "Type" select name="type" { option { "application/json" } option { "text/plain" } } }
@@ -222,6 +191,13 @@ fn forms(queue: &QueueView) -> Markup {
                 button { "Send" }
             }
         }
+        @if caller.may(Role::Admin, &queue.name).is_ok() { (admin_forms(queue)) }
+    }
+}
+
+fn admin_forms(queue: &QueueView) -> Markup {
+    let url = |action: &str| format!("{}/{action}", paths::queue(&queue.name));
+    html! {
         form.row method="post" action=(url("redrive")) {
             button {
                 @match &queue.config.dead_letter {
@@ -235,16 +211,6 @@ fn forms(queue: &QueueView) -> Markup {
             button.danger { "Purge all messages" }
         }
     }
-}
-
-pub(super) async fn create(context: PageContext, form: Form) -> Result<Response, Problem> {
-    let name = form.get("name").trim();
-    // The broker accepts any other name only with `options`, which a broker of an older release rejects.
-    let is_plain = name.len() <= MAX_PLAIN_NAME_BYTES
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-    let settings = if is_plain { "{}" } else { r#"{"options": {}}"# };
-    let done = context.create(SERVICE, &path_of(name), Payload::json(settings)).await?;
-    Ok(redirect_with_flash(&paths::queue(name), done, 0))
 }
 
 pub(super) async fn send(

@@ -62,15 +62,12 @@ pub(super) async fn sections(broker: &NodeReader<'_>, path: &str, pager: &Pager)
         broker.get::<QueueConsumerList>(&consumers_path)
     );
     let bindings = binding_list.map(|list| {
-        html! {
-            @if list.bindings.is_empty() { p.quiet { "No exchange routes to this queue." } }
-            @else { (bindings::of_queue(&list.bindings, pager)) }
-        }
+        html! { @if !list.bindings.is_empty() { (bindings::of_queue(&list.bindings, pager)) } }
     });
     let consumers = consumer_list.map(|list| consumer_table(&list.consumers));
     html! {
-        (section("bindings", "Bindings", bindings))
         (section("prefetch", "Prefetch by consumer", consumers))
+        (section("bindings", "Bindings", bindings))
     }
 }
 
@@ -85,7 +82,7 @@ fn section(id: &str, title: &str, content: Result<Markup, Problem>) -> Markup {
 
 fn consumer_table(consumers: &[QueueConsumer]) -> Markup {
     if consumers.is_empty() {
-        return html! { p.quiet { "No AMQP consumer or stream is connected." } };
+        return Markup::default();
     }
     html! {
         table {

@@ -5,11 +5,13 @@
 //! **Invariant:** unless the user selects "Overwrite", saving a value keeps the key's TTL and content
 //! type, and does not replace a collection.
 
+use api::auth::Role;
 use api::problem::Code;
 use api::replica::{
     BATCH, BatchRequest, Compare, Condition, Consistency, Item, MAX_TTL_SECONDS, Operation,
 };
 use axum::response::Response;
+use chassis::Caller;
 use chassis::problem::Problem;
 use http::Method;
 use maud::{Markup, html};
@@ -73,7 +75,11 @@ pub(super) fn ttl_form(key: &StoreKey) -> Markup {
     }
 }
 
-pub(super) fn delete_form(key: &StoreKey) -> Markup {
+/// Renders nothing if the caller may not delete the key.
+pub(super) fn delete_form(caller: &Caller, key: &StoreKey) -> Markup {
+    if caller.may(Role::Write, key.stored()).is_err() {
+        return Markup::default();
+    }
     html! {
         form.row.confirmed method="post" action="/ui/store/delete" {
             (key.hidden_fields())

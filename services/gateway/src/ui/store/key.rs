@@ -78,7 +78,7 @@ pub(in crate::ui) async fn page(
         @if context.shows_actions() {
             h2 { "Expire or delete" }
             (forms::ttl_form(&key))
-            (forms::delete_form(&key))
+            (forms::delete_form(&context.caller, &key))
         }
     };
     Ok(render_page(&format!("Replica keys: {name}"), &flash, &main))

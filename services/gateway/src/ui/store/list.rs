@@ -3,6 +3,7 @@
 use api::problem::Code;
 use api::replica::{Consistency, Item, Page};
 use axum::response::Response;
+use chassis::Caller;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use futures_util::{StreamExt as _, stream};
@@ -16,7 +17,7 @@ use super::{PATH, SERVICE, StoreKey, forms, ttl_seconds};
 use crate::ui::context::{NodeReader, PageContext};
 use crate::ui::format;
 use crate::ui::notation::{self, escaped, link};
-use crate::ui::page::{Flash, live, outside_prefixes, render_page};
+use crate::ui::page::{Flash, actions_header, live, outside_prefixes, render_page};
 use crate::ui::pager::PAGE_ROWS;
 
 /// Number of a collection's elements that the list shows.
@@ -48,7 +49,8 @@ pub(in crate::ui) async fn page(
     let content = match &keys {
         Ok(keys) => {
             let now_ms = context.dashboard.clock.unix_ms();
-            let table = Box::pin(table(&replica, keys, prefix.database, now_ms)).await;
+            let table =
+                Box::pin(table(&context.caller, &replica, keys, prefix.database, now_ms)).await;
             let links = page_links(&prefix, &start, keys.next.as_deref());
             live("keys", "Keys in byte order", &html! { (table) (links) })
         }
@@ -91,21 +93,34 @@ fn page_links(prefix: &StoreKey, start: &str, next: Option<&str>) -> Markup {
     }
 }
 
-async fn table(replica: &NodeReader<'_>, keys: &Page, database: u8, now_ms: u64) -> Markup {
+async fn table(
+    caller: &Caller,
+    replica: &NodeReader<'_>,
+    keys: &Page,
+    database: u8,
+    now_ms: u64,
+) -> Markup {
     if keys.items.is_empty() {
         return html! { p.quiet { "No matching keys." } };
     }
-    let rows: Vec<_> = keys.items.iter().map(|item| row(replica, item, database, now_ms)).collect();
+    let rows: Vec<_> =
+        keys.items.iter().map(|item| row(caller, replica, item, database, now_ms)).collect();
     let rows: Vec<Markup> = stream::iter(rows).buffered(CONCURRENT_PREVIEWS).collect().await;
     html! {
         table {
-            thead { tr { th { "Key" } th { "Value" } th { "Type" } th.number { "Size" } th.number { "TTL" } th { span.unseen { "Actions" } } } }
+            thead { tr { th { "Key" } th { "Value" } th { "Type" } th.number { "Size" } th.number { "TTL" } (actions_header()) } }
             tbody { @for row in rows { (row) } }
         }
     }
 }
 
-async fn row(replica: &NodeReader<'_>, item: &Item, database: u8, now_ms: u64) -> Markup {
+async fn row(
+    caller: &Caller,
+    replica: &NodeReader<'_>,
+    item: &Item,
+    database: u8,
+    now_ms: u64,
+) -> Markup {
     let key = StoreKey::of_item(database, item);
     let value = Value::of(item);
     let id = format!("value-{}", item.key);
@@ -137,7 +152,7 @@ async fn row(replica: &NodeReader<'_>, item: &Item, database: u8, now_ms: u64) -
             td.name { (value.type_name()) }
             td.number { (size) }
             td.number { (format::ttl(ttl_seconds(item, now_ms))) }
-            td { (forms::delete_form(&key)) }
+            td { (forms::delete_form(caller, &key)) }
         }
     }
 }

@@ -7,8 +7,10 @@ use chassis::problem::Problem;
 use maud::{Markup, html};
 
 use super::{SERVICE, partitions_down};
+use crate::ui::clients::counts::ConsumerCounts;
 use crate::ui::context::{PageContext, Payload};
 use crate::ui::form::Form;
+use crate::ui::order::{Order, SortKey};
 use crate::ui::page::{Flash, live, redirect_with_flash, render_page};
 use crate::ui::pager::Pager;
 use crate::ui::{Dashboard, broker_lists, format, paths, storage_limits};
@@ -25,19 +27,28 @@ pub(in crate::ui) async fn page(
     let lists = broker_lists::read::<TopicList>(&context, &broker, TOPICS).await?;
     let mut topics: Vec<TopicView> = lists.into_iter().flat_map(|list| list.topics).collect();
     topics.retain(|topic| pager.matches(&topic.name));
-    topics.sort_by(|a, b| format::natural_order(&a.name, &b.name));
     for topic in &mut topics {
         topic.subscriptions.sort_by(|a, b| format::natural_order(a, b));
     }
-    let (rows, links) = pager.select(&topics);
+    let counts = if broker.has_node_routes() && !topics.is_empty() {
+        ConsumerCounts::of_topics(&context).await
+    } else {
+        ConsumerCounts::default()
+    };
+    let sorted = pager.order().sorted(&topics, |topic| SortKey {
+        name: &topic.name,
+        depth: Some(topic.messages),
+        consumers: Some(counts.topic(&topic.name).known),
+    });
+    let (rows, links) = pager.select(&sorted);
     let content = html! {
-        @if rows.is_empty() { p.quiet { "No topics." } } @else { (table(&context.dashboard, rows)) (links) }
+        @if rows.is_empty() { p.quiet { "No topics." } } @else { (table(&context.dashboard, &pager, rows, &counts)) (links) }
     };
     let limits = storage_limits::section(&context).await;
     let main = html! {
         h1 { "Topics" }
         (pager.filter_form("Name contains", &Markup::default()))
-        (live("topics", "Topics by name", &content))
+        (live("topics", &pager.order().title("Topics", "messages"), &content))
         @if context.shows_actions() {
             h2 { "Create a topic" }
             form.row method="post" {
@@ -51,13 +62,18 @@ pub(in crate::ui) async fn page(
     Ok(render_page("Topics", &flash, &main))
 }
 
-fn table(dashboard: &Dashboard, topics: &[TopicView]) -> Markup {
+fn table(
+    dashboard: &Dashboard,
+    pager: &Pager,
+    topics: &[&TopicView],
+    counts: &ConsumerCounts,
+) -> Markup {
     html! {
         table {
             thead {
                 tr {
-                    th { "Topic" } th.number { "Partitions" } th.number { "Messages" } th.number { "Size" }
-                    th.number { "Published" } th { "Subscriptions" }
+                    (pager.header("Topic", Order::Name)) (pager.header("Messages", Order::Depth)) (pager.header("Consumers", Order::Consumers))
+                    th.number { "Size" } th.number { "Partitions" } th.number { "Published" } th { "Subscriptions" }
                 }
             }
             tbody {
@@ -65,9 +81,10 @@ fn table(dashboard: &Dashboard, topics: &[TopicView]) -> Markup {
                     @let subscription = |name: &String| html! { a href=(paths::subscription(&topic.name, name)) { (name) } };
                     tr data-testid={ "topic-" (topic.name) } {
                         td { a href=(paths::topic(&topic.name)) { (topic.name) } }
-                        td.number { (topic.partitions) (partitions_down(topic)) }
                         td.number { (format::count(topic.messages)) }
+                        td.number { (counts.topic(&topic.name).render()) }
                         td.number { (format::bytes(topic.bytes)) }
+                        td.number { (topic.partitions) (partitions_down(topic)) }
                         td.number { (format::rate(dashboard.topic_series(topic).rate(0))) }
                         td { (format::first_few(&topic.subscriptions, NAMED_SUBSCRIPTIONS, subscription)) }
                     }

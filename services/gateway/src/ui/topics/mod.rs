@@ -1,4 +1,4 @@
-//! The topic pages: settings, partitions, consumers and messages.
+//! The topic pages: messages, consumers, settings and partitions.
 
 mod cursor;
 pub(super) mod list;
@@ -19,12 +19,13 @@ use serde::Deserialize;
 
 use self::cursor::MessagePage;
 use self::partition_reader::PartitionReader;
-use self::search::SearchQuery;
 use super::clients::consumers::{self, ConsumedBy};
+use super::clients::counts::ConsumerCounts;
 use super::consumer_groups::{kafka, subscription};
 use super::context::PageContext;
+use super::deletion::{Kind, Target};
 use super::history::Series;
-use super::page::{Flash, live, render_page};
+use super::page::{Flash, heading, live, render_page};
 use super::pager::Pager;
 use super::{Dashboard, capture, chart, format, paths};
 
@@ -67,14 +68,17 @@ pub(super) async fn detail(
     let reader = PartitionReader::new(&broker, &name, None);
     let is_listed = topic.partitions <= MAX_LISTED_PARTITIONS;
     let listed_partitions = if is_listed { &topic.partition_stats[..] } else { &[] };
-    let (groups, subscriptions, consumers, messages, capture) = tokio::join!(
+    let delete_button = |kind| Target::new(kind, name.as_bytes()).button(&context.caller);
+    let (groups, subscriptions, counts, consumers, messages, capture) = tokio::join!(
         Box::pin(kafka::topic_section(&context, &name)),
         Box::pin(broker.get::<subscription::SubscriptionListResponse>(&subscriptions)),
+        ConsumerCounts::of_subscriptions(&context, &name),
         Box::pin(consumers::section(&context, ConsumedBy::Topic(&name))),
         Box::pin(recent::read(&reader, listed_partitions, &before)),
-        Box::pin(capture::section(&broker, &path)),
+        Box::pin(capture::section(&broker, &path, delete_button(Kind::TopicCapture))),
     );
     let messages = match &messages {
+        Ok(_) if topic.messages == 0 => Markup::default(),
         Ok(_) if !is_listed => html! {
             p { a href={ (paths::topic(&name)) "/messages" } { "Read the newest messages of all " (topic.partitions) " partitions" } }
         },
@@ -84,31 +88,32 @@ pub(super) async fn detail(
             nav.pager aria-label="Messages" {
                 @if !before.is_empty() { a href={ (paths::topic(&name)) "#messages" } { "Newest" } }
                 @if let Some(older) = next { a href={ (paths::topic(&name)) "/messages?before=" (older) } { "Older" } }
+                a href={ (paths::topic(&name)) "/messages" } { "Find by offset, time or key" }
             }
         },
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let series = context.dashboard.topic_series(topic);
     let subscriptions = match subscriptions {
-        Ok(list) => subscription::topic_table(&name, list),
+        Ok(list) => subscription::topic_table(&name, &list, &counts),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let main = html! {
-        h1 { "Topic " (topic.name) }
+        (heading(&html! { "Topic " (topic.name) }, &delete_button(Kind::Topic)))
         nav.tabs aria-label="Sections" {
-            a href="#settings" { "Settings" } a href="#partitions" { "Partitions" } a href="#subscriptions" { "Consumers" }
-            a href="#find" { "Messages" }
+            a href="#messages" { "Messages" } a href="#subscriptions" { "Subscriptions" } a href="#consumer-groups" { "Kafka groups" }
+            a href="#consumers" { "Consumers" } a href="#settings" { "Settings" } a href="#partitions" { "Partitions" }
             @if context.shows_actions() { a href="#publish" { "Publish" } }
         }
-        (live("settings", "Settings", &settings(&detail)))
-        (capture)
-        (live("partitions", "Partitions", &partitions(&detail, &pager, &series)))
+        section #statistics data-live { (statistics(topic, &series)) }
+        (live("messages", "Messages, newest first", &messages))
         (live("subscriptions", "Subscriptions", &subscriptions))
         (groups)
         (consumers)
-        h2 #find { "Find messages" }
-        (SearchQuery::default().form(topic))
-        (live("messages", "Messages, newest first", &messages))
+        (capture)
+        (live("traffic", "Traffic", &chart::over_time("Messages per second", &[("published", series.rates(0))])))
+        (live("settings", "Settings", &settings(&detail)))
+        (live("partitions", "Partitions", &partitions(&detail, &pager)))
         @if context.shows_actions() {
             h2 #publish { "Publish" }
             (publish::form(topic))
@@ -117,12 +122,31 @@ pub(super) async fn detail(
     Ok(render_page(&format!("Topics: {name}"), &flash, &main))
 }
 
+fn statistics(topic: &TopicView, series: &Series) -> Markup {
+    html! {
+        dl {
+            (format::fact("Messages", &html! { (format::count(topic.messages)) " (" (format::bytes(topic.bytes)) ")" (partitions_down(topic)) }))
+            (format::fact("Oldest", &html! { (format::maybe(topic.oldest_age_seconds, format::seconds)) }))
+            (format::fact("Published", &html! { (format::rate(series.rate(0))) }))
+        }
+    }
+}
+
+/// Renders the number of replicas that each partition has, as a range if they differ.
+fn replicas(topic: &TopicView) -> Markup {
+    let counts = topic.placement.iter().map(|group| group.replicas.len());
+    let actual = match counts.clone().min().zip(counts.max()) {
+        Some((min, max)) if min == max => min.to_string(),
+        Some((min, max)) => format!("{min} to {max}"),
+        None => "–".to_owned(),
+    };
+    format::replicas(&actual, topic.replicas)
+}
+
 fn settings(detail: &TopicDetail) -> Markup {
     let TopicDetail { topic, key_hash, kafka_settings, .. } = detail;
     let size = |bytes| format!("{} ({} bytes)", format::bytes(bytes), format::count(bytes));
     let facts = [
-        ("Partitions", topic.partitions.to_string()),
-        ("Replicas", topic.replicas.to_string()),
         ("Retention time", format::limit(topic.retention.seconds.map(format::exact_seconds))),
         ("Retention size per partition", format::limit(topic.retention.bytes.map(size))),
         ("Compacted", format::yes_or_no(topic.compact_by_key)),
@@ -134,6 +158,8 @@ fn settings(detail: &TopicDetail) -> Markup {
     ];
     html! {
         dl {
+            (format::fact("Partitions", &html! { (topic.partitions) }))
+            (format::fact("Replicas", &replicas(topic)))
             @for (name, value) in &facts { (format::fact(name, &html! { (value) })) }
         }
         @if !kafka_settings.is_empty() {
@@ -147,17 +173,15 @@ fn setting_value(name: &str, value: &str) -> Markup {
     html! { @if value.is_empty() { span.quiet { "empty" } } @else { (format::expandable(name, value)) } }
 }
 
-fn partitions(detail: &TopicDetail, pager: &Pager, series: &Series) -> Markup {
+fn partitions(detail: &TopicDetail, pager: &Pager) -> Markup {
     let topic = &detail.topic;
     let (rows, links) = pager.select_on(&paths::topic(&topic.name), &topic.partition_stats);
     html! {
         dl {
-            (format::fact("Messages", &html! { (format::count(topic.messages)) " (" (format::bytes(topic.bytes)) ")" (partitions_down(topic)) }))
-            (format::fact("Pinned in the log", &html! { (format::maybe(detail.pinned_bytes, format::bytes)) }))
+            @if let Some(bytes) = detail.pinned_bytes { (format::fact("Pinned in the log", &html! { (format::bytes(bytes)) })) }
             @if topic.compact_by_key {
                 (format::fact("Awaiting compaction", &html! { (format::maybe(detail.dirty_bytes, format::bytes)) }))
             }
-            (format::fact("Oldest", &html! { (format::maybe(topic.oldest_age_seconds, format::seconds)) }))
         }
         table {
             thead {
@@ -178,7 +202,6 @@ fn partitions(detail: &TopicDetail, pager: &Pager, series: &Series) -> Markup {
             }
         }
         (links)
-        (chart::over_time("Messages per second", &[("published", series.rates(0))]))
     }
 }
 
@@ -222,7 +245,7 @@ mod tests {
             "partition_stats": (0..1_024).map(stats).collect::<Vec<_>>(),
         }))
         .unwrap();
-        let page = partitions(&detail, &Pager::default(), &Series::default()).into_string();
+        let page = partitions(&detail, &Pager::default()).into_string();
         assert!(page.contains("Awaiting compaction</dt><dd>2.0 KiB"), "{page}");
         assert!(page.contains("/ui/topics/wide?page=2"), "{page}");
         assert_eq!(page.matches("<tr>").count(), 1 + PAGE_ROWS);

@@ -84,7 +84,7 @@ impl SearchQuery {
         link(&format!("{}/messages", paths::topic(topic)), &fields)
     }
 
-    pub(super) fn form(&self, topic: &TopicView) -> Markup {
+    fn form(&self, topic: &TopicView) -> Markup {
         html! {
             form.row.search method="get" action={ (paths::topic(&topic.name)) "/messages" } {
                 label {
