@@ -6,6 +6,7 @@
 //! Each module imports only modules further down this list.
 //!
 //! - `start`: builds the components and spawns their tasks.
+//! - `notices`: readiness notices about definitions that the gateway cannot use.
 //! - `handlers`: the gateway's own HTTP API.
 //! - `ui`: the web dashboard.
 //! - `rpc`: synchronous and asynchronous calls by method name.
@@ -60,6 +61,7 @@ mod handlers;
 mod limits;
 mod message;
 mod metrics;
+mod notices;
 mod operations;
 mod proxy;
 mod recent;

@@ -37,6 +37,7 @@ use crate::limits::shared_limits::{self, SharedLimits};
 use crate::message::headers::Pseudonym;
 use crate::message::trusted_proxies::TrustedProxies;
 use crate::metrics::Metrics;
+use crate::notices;
 use crate::operations::OperationCatalog;
 use crate::route_auth::KeyCaches;
 use crate::routing::registry::Registry;
@@ -247,10 +248,12 @@ fn start_registries(
     let methods = invalid.with(&["methods"]);
     let routes = invalid.with(&["routes"]);
     let features = context.config.features();
-    (
-        Registry::start(etcd.cloned(), method_mirror, METHOD_KEYS, features, methods, tasks, stop),
-        Registry::start(etcd.cloned(), route_mirror, ROUTE_KEYS, features, routes, tasks, stop),
-    )
+    let methods =
+        Registry::start(etcd.cloned(), method_mirror, METHOD_KEYS, features, methods, tasks, stop);
+    let routes =
+        Registry::start(etcd.cloned(), route_mirror, ROUTE_KEYS, features, routes, tasks, stop);
+    notices::watch_definitions(&context.health, &routes, &methods);
+    (methods, routes)
 }
 
 /// Starts service discovery. The node becomes ready once the coordinator has responded, or is
@@ -334,7 +337,9 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
         let reopening = log.reopen_on(context.reload_requests());
         context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(reopening));
     }
-    Ok(Gateway { shared: Arc::new(shared), audience: Audience::Trusted })
+    let gateway = Gateway { shared: Arc::new(shared), audience: Audience::Trusted };
+    notices::watch_signing_keys(&context.health, &gateway);
+    Ok(gateway)
 }
 
 fn coordinator_ports(config: &Settings) -> Vec<u16> {
@@ -364,6 +369,7 @@ fn watch_routes_file(
     let (publish, contents) = watch::channel(Arc::new(contents));
     let help = "1 if the last load of the routes file succeeded, otherwise 0";
     let valid = context.metrics.gauge("gateway_routes_file_valid", help);
+    notices::watch_routes_file(&context.health, valid.clone());
     let stop = context.stop.clone();
     context.tasks.spawn(stop.run_until_cancelled_owned(file.follow(
         publish,

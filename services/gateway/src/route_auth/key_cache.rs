@@ -8,7 +8,7 @@
 //! **Invariant:** one fetch runs at a time, at most one starts per [`FETCH_COOLDOWN`], and no request can
 //! cancel it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -151,6 +151,17 @@ impl KeyCaches {
             cache.refresh_if_due();
             true
         });
+    }
+
+    /// Returns the hosts of the issuers whose last fetch has failed, in order.
+    pub(crate) fn failing_hosts(&self) -> Vec<String> {
+        let mut hosts = BTreeSet::new();
+        for (id, cache) in self.caches().iter() {
+            if cache.upgrade().is_some_and(|cache| cache.state.borrow().error.is_some()) {
+                hosts.insert(id.url.host().unwrap_or_default().to_owned());
+            }
+        }
+        hosts.into_iter().collect()
     }
 
     fn caches(&self) -> MutexGuard<'_, HashMap<CacheId, Weak<KeyCache>>> {

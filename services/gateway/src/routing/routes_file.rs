@@ -1,8 +1,8 @@
 //! The routes file: routes and endpoints that are deployed with the gateway, with hot reload.
 //!
 //! The file is polled every second and on SIGHUP, and applied atomically. An invalid file leaves the previous
-//! state in place, and is reported in the log and in `gateway_routes_file_valid`. At startup, it is
-//! fatal.
+//! state in place, and is reported in the log, in `/readyz` and in `gateway_routes_file_valid`. At
+//! startup, it is fatal.
 //!
 //! A route in the file overrides a route of the same name in the coordinator.
 
@@ -96,7 +96,6 @@ impl RoutesFile {
         valid: Gauge,
         mut reloads: watch::Receiver<()>,
     ) {
-        valid.set(1.0);
         loop {
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => (),

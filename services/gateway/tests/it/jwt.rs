@@ -202,9 +202,15 @@ async fn failing_issuer_closes_route_unless_its_keys_are_recent() {
     let setup = Setup::start(None).await;
     let token = key.token();
     assert_eq!(setup.status(&token).await, 503);
+    let has_notice = async || {
+        let response = http().get(setup.proxy.url("/readyz?verbose")).send().await.unwrap();
+        response.text().await.unwrap().contains("[!]jwks")
+    };
+    assert!(has_notice().await);
     setup.publish(Some(&key));
     eventually("the keys are fetched", async || (setup.status(&token).await == 200).then_some(()))
         .await;
+    assert!(!has_notice().await);
     setup.publish(None);
     for (seconds, expected) in [(400, 200), (3600, 503)] {
         tokio::time::advance(Duration::from_secs(seconds)).await;

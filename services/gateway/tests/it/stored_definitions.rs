@@ -56,6 +56,9 @@ async fn invalid_stored_route_keeps_last_valid_version() {
     let metrics = http().get(format!("{}/metrics", gateway.url)).send().await.unwrap();
     let metrics = metrics.text().await.unwrap();
     assert!(metrics.contains(r#"gateway_documents_refused{kind="routes"} 1"#), "{metrics}");
+    let readiness = http().get(format!("{}/readyz?verbose", gateway.url)).send().await.unwrap();
+    let readiness = readiness.text().await.unwrap();
+    assert!(readiness.contains("invalid definitions are ignored: route shop"), "{readiness}");
 
     etcd.delete("quartet/routes/shop");
     eventually("the route is removed", async || {
