@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use amqp::{Exception, ReplyCode};
 use broker_core::Broker;
 use broker_core::config::Settings;
+use broker_core::exchanges::Outcome;
 use chassis::Context;
 use chassis::auth::TokenVerifier;
 use chassis::budget::Budget;
@@ -59,6 +60,20 @@ impl Server {
             metrics: Metrics::register(&context.metrics),
             logged: Mutex::default(),
         }
+    }
+
+    /// Reports a publish that has failed on a channel without confirms.
+    #[cold]
+    pub(crate) fn record_loss(&self, outcome: &Outcome) {
+        self.metrics.lost.inc();
+        let cause = match outcome {
+            Outcome::Rejected(error) => error.to_string(),
+            Outcome::NoExchange(name) => format!("exchange `{name}` does not exist"),
+            Outcome::Internal(name) => format!("exchange `{name}` is internal"),
+            Outcome::Unknown => "the leader of a destination has not responded".to_owned(),
+            Outcome::Stored | Outcome::Unroutable => return,
+        };
+        self.broker.losses.record(&"AMQP publishers without confirms", &cause);
     }
 
     /// Logs the error with which the broker closes a connection.

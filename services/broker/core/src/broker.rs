@@ -20,6 +20,7 @@ use crate::idempotency::Idempotency;
 use crate::live::capture::Captures;
 use crate::live::link::LocalBroker;
 use crate::live::{Hub, Links};
+use crate::losses::RecentLosses;
 use crate::node::{Activity, Node};
 use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
@@ -31,6 +32,7 @@ use crate::storage_limits::StorageLimiter;
 use crate::streams::Streams;
 use crate::subscriptions::Subscriptions;
 use crate::topics::Topics;
+use crate::trace::MessageTracer;
 use crate::transactions::Transactions;
 use crate::webhooks::Webhooks;
 
@@ -57,6 +59,7 @@ pub struct Broker {
     pub live: Arc<Hub>,
     pub live_links: Arc<Links>,
     pub captures: Arc<Captures>,
+    pub losses: Arc<RecentLosses>,
     pub streams: Arc<Streams>,
     pub webhooks: Arc<Webhooks>,
     pub cluster: ClusterAdmin,
@@ -73,12 +76,11 @@ impl Broker {
     ) -> Self {
         let config = &context.config;
         let limits = config.broker.clone();
-        let correlation = config.base.telemetry.messaging.correlation;
         let router = new_router(context, member, activity);
         let node = router.node.clone();
         let catalog = Arc::new(CatalogAdmin::new(&router, limits.default_replicas));
         let storage_limiter = Arc::new(StorageLimiter::new(&router, &context.metrics));
-        let queues = Queues::new(&router, correlation, storage_limiter.clone());
+        let queues = Queues::new(&router, storage_limiter.clone());
         let streams =
             Streams::new(&router, catalog.clone(), limits.max_waiters, storage_limiter.clone());
         let topics = Topics::new(&router, storage_limiter.clone());
@@ -89,7 +91,8 @@ impl Broker {
             storage_limiter.clone(),
             &context.metrics,
         ));
-        let captures = Captures::start(&node, exchanges.clone(), &context.metrics);
+        let losses = RecentLosses::register(&context.health, &context.clock);
+        let captures = Captures::start(&node, exchanges.clone(), losses.clone(), &context.metrics);
         let live = Hub::new(context, node.id(), captures.clone());
         let (live_links, direct_replies) = new_links(context, &router, live.clone());
         let consumer_groups =
@@ -105,20 +108,20 @@ impl Broker {
         Self {
             idempotency: Idempotency::new(&node),
             topics,
-            subscriptions: Subscriptions::new(&router, correlation),
+            subscriptions: Subscriptions::new(&router),
             consumer_groups,
-            consumers: Consumers::new(&router, correlation, context.budget().clone()),
+            consumers: Consumers::new(&router, context.budget().clone()),
             request_reply: RequestReply::new(
                 &router,
                 catalog.clone(),
                 queues.clone(),
                 direct_replies.clone(),
-                correlation,
             ),
             direct_replies,
             live,
             live_links,
             captures,
+            losses,
             exchanges,
             streams: Arc::new(streams),
             sessions: Arc::new(Sessions::new(&router, catalog.clone())),
@@ -183,6 +186,7 @@ fn new_router(context: &Context<Settings>, member: &Member, activity: Activity) 
         time: member.time.clone(),
         tasks: context.tasks.clone(),
         jobs: Jobs::new(context),
+        tracer: MessageTracer::new(config.base.telemetry.messaging.clone()),
         progress: context.progress().clone(),
         draining: context.draining.clone(),
         stop: context.stop.clone(),

@@ -281,7 +281,9 @@ impl Publishes {
                 metrics.published.rejected.inc();
                 if let Some(exception) = self.channel_error(rejection) {
                     trace::fail(&mut ticket.span, &exception);
-                    metrics.lost.add(ticket.sequence.is_none().into());
+                    if ticket.sequence.is_none() {
+                        self.client.server.record_loss(outcome);
+                    }
                     return Err(exception.in_method(BasicPublish::ID));
                 }
                 if let Outcome::Rejected(error) = rejection {
@@ -292,7 +294,7 @@ impl Publishes {
         };
         match self.confirms.as_mut().zip(ticket.sequence) {
             Some((confirms, sequence)) => confirms.resolve(sequence, verdict),
-            None if verdict == Verdict::Nack => metrics.lost.inc(),
+            None if verdict == Verdict::Nack => self.client.server.record_loss(outcome),
             None => (),
         }
         Ok(())

@@ -59,6 +59,10 @@ async fn full_queue_nacks_only_its_excess_and_losses_without_confirms_are_counte
     client.send_to("small", "job").await;
     assert_eq!(client.ready("small").await, 2);
     assert_eq!(broker.metric("amqp_server_lost_messages_total").await, 1.0);
+    let readiness = broker.request(HttpMethod::GET, "/readyz?verbose").send().await.unwrap();
+    let readiness = readiness.text().await.unwrap();
+    let notice = "could not store 1 message of AMQP publishers without confirms";
+    assert!(readiness.contains(notice) && readiness.contains("small"), "{readiness}");
 }
 
 #[tokio::test]

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use telemetry::metrics::Registry;
 
 use crate::exchanges::Exchanges;
+use crate::losses::RecentLosses;
 use crate::node::Node;
 use backlog::Backlog;
 use gate::Gate;
@@ -38,6 +39,7 @@ pub struct Captures {
     exchanges: Arc<Exchanges>,
     backlog: Arc<Backlog>,
     gate: Arc<Gate>,
+    losses: Arc<RecentLosses>,
 }
 
 impl Captures {
@@ -45,6 +47,7 @@ impl Captures {
     pub(crate) fn start(
         node: &Arc<Node>,
         exchanges: Arc<Exchanges>,
+        losses: Arc<RecentLosses>,
         registry: &Registry,
     ) -> Arc<Self> {
         let backlog = Arc::new(Backlog::default());
@@ -57,6 +60,6 @@ impl Captures {
         let gate = Arc::new(Gate::new());
         node.tasks
             .spawn(node.stop.clone().run_until_cancelled_owned(gate.clone().run(node.clone())));
-        Arc::new(Self { node: node.clone(), exchanges, backlog, gate })
+        Arc::new(Self { node: node.clone(), exchanges, backlog, gate, losses })
     }
 }

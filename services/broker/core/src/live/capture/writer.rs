@@ -10,6 +10,7 @@ use chassis::problem::Problem;
 use consensus::GroupId;
 use futures_util::future::BoxFuture;
 use messaging::capture::{Capture, CaptureIndex, CaptureTarget};
+use telemetry::trace::Span;
 use tokio::sync::watch;
 
 use super::Captures;
@@ -20,6 +21,7 @@ use crate::directory::Directory;
 use crate::exchanges::Outcome;
 use crate::exchanges::direct::{DirectMessage, DirectTarget, Position};
 use crate::live::{Client, Message, headers, spans};
+use crate::losses::RecentLosses;
 use crate::metrics::{self, CaptureLoss};
 use crate::trace;
 
@@ -37,6 +39,7 @@ pub(in crate::live) struct CaptureWriter {
 struct CopyReporter {
     target: CaptureTarget,
     metrics: metrics::Destination,
+    losses: Arc<RecentLosses>,
     span: Option<OperationSpan>,
     acknowledgement: Option<Arc<Acknowledgement>>,
 }
@@ -106,15 +109,32 @@ impl CaptureWriter {
         let converted = check_expected(&matches, expected)
             .and_then(|()| convert(&subject, message.headers, message.payload));
 
-        for ((target, capture), converted) in
+        let joins_trace = self.captures.node.tracer.joins_messages();
+        let publish = if joins_trace { spans::publish_hop(message) } else { None };
+
+        for ((target, capture), mut converted) in
             matches.iter().zip(std::iter::repeat_n(converted, matches.len()))
         {
             let Some(metrics) = directory.metrics_of(target) else { continue };
+            let span = match &publish {
+                Some(publish) => Some(publish.child(Span::internal("capture"))),
+                None if joins_trace => None,
+                None => spans::child_of_sampled("capture", message),
+            };
+            let span = span.map(|span| trace::capture(span, target.name(), &subject));
+            // A decision not to sample is stored too, so that no later hop starts a trace of its own.
+            if joins_trace
+                && let Ok(copy) = &mut converted
+                && let Some(traceparent) = span.as_ref().and_then(OperationSpan::traceparent)
+            {
+                copy.bytes += traceparent.len();
+                trace::advance(&mut copy.record.envelope, traceparent);
+            }
             let reporter = CopyReporter {
                 target: target.clone(),
                 metrics: metrics.clone(),
-                span: spans::child_of_sampled("capture", message)
-                    .map(|span| trace::capture(span, target.name(), &subject)),
+                losses: self.captures.losses.clone(),
+                span,
                 acknowledgement: acknowledgement.clone().filter(|_| capture.acknowledge),
             };
             if let Err(denied) = may_store(client.permissions.caller(), message.subject, target) {
@@ -201,7 +221,11 @@ impl CopyReporter {
         match result {
             Ok(Some(Position { is_duplicate: true, .. })) => {}
             Ok(_) => self.metrics.captured().inc(),
-            Err(failure) => self.metrics.capture_lost(failure.loss).inc(),
+            Err(failure) => {
+                self.metrics.capture_lost(failure.loss).inc();
+                let source = format_args!("the capture of {}", self.target);
+                self.losses.record(&source, &failure.reason);
+            }
         }
         if let Some(span) = self.span {
             end_span(span, result);
