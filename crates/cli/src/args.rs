@@ -266,8 +266,9 @@ pub(crate) enum Command {
     Top(TopArgs),
     /// Check the cluster for common problems and suggest fixes.
     ///
-    /// Queries the gateway and every node that it knows. Exits with 1 if it finds an error;
-    /// warnings do not affect the exit code.
+    /// Queries the gateway and every node that it knows. To check a service that has no gateway,
+    /// pass its nodes with --endpoint. Exits with 1 if it finds an error; warnings do not affect
+    /// the exit code.
     Doctor,
     /// Check whether a node can stop without causing an outage.
     ///

@@ -1,5 +1,8 @@
 //! Collects the state of a cluster and runs the checks on it.
 
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
 use api::gateway::latest::RouteView;
 use api::problem::Code;
 use api::replica::{ReplicationStatus, Verification};
@@ -9,8 +12,16 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 use crate::checks::growth::{StoredData, check_growth};
-use crate::checks::{conflicts, gateway, nodes, open_routes, services, trace_export};
+use crate::checks::{
+    conflicts, disks, gateway, instances, kafka, nodes, open_routes, queues, services,
+    subscriptions, trace_export,
+};
+use crate::gauges::NodeGauges;
 use crate::node::{Nodes, Target};
+use crate::optional::Omission;
+use crate::registry::UnhealthyServices;
+use crate::text::count;
+use crate::workload::{BrokerLists, Workload};
 use crate::{ArchiveReport, ExportTests, Fetcher, Finding, GatewayState, describe};
 
 /// The coordinator's cluster status through the gateway. etcd does not serve it.
@@ -39,6 +50,11 @@ pub struct Survey {
     pub queues: Queried<broker::QueueList>,
     /// All topics.
     pub topics: Queried<broker::TopicList>,
+    workload: Workload,
+    unhealthy_services: UnhealthyServices,
+    gauges: Vec<NodeGauges>,
+    /// The start of the survey.
+    now: SystemTime,
     storage_limits: Queried<broker::StorageLimitList>,
     coordinator: Queried<coordinator::ClusterResponse>,
     broker: Queried<broker::Cluster>,
@@ -59,28 +75,25 @@ impl Survey {
         targets: Vec<Target>,
         access: Access<'_>,
     ) -> Self {
-        let is_direct = matches!(access, Access::Direct);
+        #[expect(clippy::disallowed_methods, reason = "the CLI has no injectable clock")]
+        let now = SystemTime::now();
         // A list reads from the leader of every queue or partition.
         let list_fetcher = fetcher.with_timeout(fetcher.timeout() * 2);
-        let clusters = async {
-            let Access::Gateway(url) = access else {
-                // The reports of the nodes have the rest of the status, but not the settings.
-                let base = base_url(fetcher, access, &targets, "coordinator").await;
-                let coordinator = query(fetcher, base, "/v1/cluster").await;
-                return (coordinator.filter(Result::is_ok), None);
-            };
-            tokio::join!(
-                query(fetcher, Some(format!("{url}/coordinator")), "/v1/cluster"),
-                query(fetcher, Some(format!("{url}/broker")), "/v1/cluster"),
-            )
-        };
         let lists = async {
-            let base = base_url(fetcher, access, &targets, "broker").await;
-            tokio::join!(
-                query(&list_fetcher, base.clone(), "/v1/queues"),
-                query(&list_fetcher, base.clone(), "/v1/topics"),
-                query(&list_fetcher, base.clone(), broker::STORAGE_LIMITS),
-            )
+            let Some(base) = base_url(fetcher, access, &targets, "broker").await else {
+                return (None, None);
+            };
+            let (lists, storage_limits) = tokio::join!(
+                Box::pin(BrokerLists::fetch(&list_fetcher, &base, now)),
+                list_fetcher.json(&base, broker::STORAGE_LIMITS),
+            );
+            (Some(lists), Some(storage_limits))
+        };
+        let registry = async {
+            match base_url(fetcher, access, &targets, "coordinator").await {
+                Some(base) => UnhealthyServices::fetch(&list_fetcher, &base).await,
+                None => UnhealthyServices::default(),
+            }
         };
         let digests = async {
             let base = base_url(fetcher, access, &targets, "replica").await;
@@ -89,30 +102,42 @@ impl Survey {
         let (
             nodes,
             (coordinator, broker),
-            (queues, topics, storage_limits),
+            (lists, storage_limits),
+            unhealthy_services,
+            gauges,
             digests,
             unauthenticated,
             archives,
         ) = tokio::join!(
             Nodes::fetch(fetcher, targets.clone()),
-            Box::pin(clusters),
+            Box::pin(clusters(fetcher, access, &targets)),
             Box::pin(lists),
+            Box::pin(registry),
+            Box::pin(NodeGauges::fetch(fetcher, &targets)),
             Box::pin(digests),
             unauthenticated(fetcher, &targets),
             Box::pin(ArchiveReport::fetch(fetcher, &targets)),
         );
+        let (queues, topics, workload) = match lists {
+            Some(lists) => (Some(lists.queues), Some(lists.topics), lists.workload),
+            None => (None, None, Workload::default()),
+        };
         Self {
             gateway,
             nodes,
             queues,
             topics,
+            workload,
+            unhealthy_services,
+            gauges,
+            now,
             storage_limits,
             coordinator,
             broker,
             digests,
             unauthenticated,
             archives,
-            is_direct,
+            is_direct: matches!(access, Access::Direct),
             routes: Vec::new(),
         }
     }
@@ -161,11 +186,10 @@ impl Survey {
             findings.extend(services::check_brokers(cluster));
         }
         findings.extend(self.query_failure("/broker/v1/queues", &self.queues));
-        if let Some(queues) = response(&self.queues) {
-            findings.extend(services::check_queues(queues));
-        }
         findings.extend(self.query_failure("/broker/v1/topics", &self.topics));
-        findings.extend(check_growth(&self.stored_data()));
+        findings.extend(self.workload_findings());
+        findings.extend(instances::check_instances(&self.unhealthy_services));
+        findings.extend(disks::check_disks(&self.gauges));
 
         let endpoints = reports.reports.iter().filter(|report| report.target.endpoint.is_some());
         let replicas: Vec<(&str, &ReplicationStatus)> = endpoints
@@ -179,16 +203,88 @@ impl Survey {
             findings.extend(services::check_digests(digests));
         }
         findings.extend(self.archives.iter().filter_map(ArchiveReport::finding));
+        // An error, such as a missing leader, usually explains the failed queries.
+        if !findings.iter().any(|finding| finding.grave) {
+            findings.extend(self.skipped_checks());
+        }
         findings.sort_by_key(|finding| !finding.grave);
         findings
     }
 
+    /// Returns observations that need no action, each as a sentence.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        let discovered = self.gateway.discovered_services();
+        for service in ["coordinator", "broker", "replica"] {
+            if !self.is_direct && !discovered.contains(service) {
+                notes.push(format!("The gateway knows no {service}, so none was checked."));
+            }
+        }
+        for Omission { subject, reason, .. } in
+            self.omissions().filter(|omission| omission.is_denied)
+        {
+            notes.push(format!("The token cannot check the {subject}: {reason}."));
+        }
+        for node in self.gauges.iter().filter(|node| node.discarded_entries > 0) {
+            notes.push(format!(
+                "{}/v1/replication/discarded lists {} that a failover has discarded.",
+                node.url,
+                count(node.discarded_entries, "write")
+            ));
+        }
+        notes
+    }
+
+    fn workload_findings(&self) -> Vec<Finding> {
+        let Self { workload, now, .. } = self;
+        let data = self.stored_data();
+        let mut topics = BTreeMap::new();
+        for topic in data.topics {
+            topics.insert(topic.name.as_str(), topic);
+        }
+        let mut findings =
+            subscriptions::check_subscriptions(&workload.subscriptions, &topics, *now);
+        findings.extend(queues::check_queues(data.queues, workload));
+        findings.extend(kafka::check_groups(workload, &topics));
+        findings.extend(kafka::check_transactions(&workload.transactions));
+        findings.extend(check_growth(&data));
+        findings
+    }
+
+    fn omissions(&self) -> impl Iterator<Item = &Omission> {
+        self.workload.omissions.iter().chain(&self.unhealthy_services.omissions)
+    }
+
+    /// Reports the failed queries to the services that the gateway knows.
+    fn skipped_checks(&self) -> Vec<Finding> {
+        let discovered = self.gateway.discovered_services();
+        let mut findings = Vec::new();
+        for (service, omissions) in [
+            ("broker", &self.workload.omissions),
+            ("coordinator", &self.unhealthy_services.omissions),
+        ] {
+            for Omission { subject, reason, is_denied } in omissions {
+                if !is_denied && discovered.contains(service) {
+                    let problem = format!("not all {subject} were checked: {reason}");
+                    let remedy =
+                        format!("Run `quartet doctor` again, or check the {service}'s log.");
+                    findings
+                        .push(Finding { inconclusive: true, ..Finding::warning(problem, &remedy) });
+                }
+            }
+        }
+        findings
+    }
+
     fn stored_data(&self) -> StoredData<'_> {
+        let brokers = self.gauges.iter().filter(|node| node.service == "broker");
         StoredData {
             topics: response(&self.topics).map(|list| list.topics.as_slice()).unwrap_or_default(),
             queues: response(&self.queues).map(|list| list.queues.as_slice()).unwrap_or_default(),
             limits: response(&self.storage_limits),
             coordinator: response(&self.coordinator),
+            disk_bytes: brokers.map(|node| node.disk_bytes).filter(|bytes| *bytes > 0).min(),
         }
     }
 
@@ -223,6 +319,24 @@ impl Survey {
 
 fn response<T>(queried: &Queried<T>) -> Option<&T> {
     queried.as_ref()?.as_ref().ok()
+}
+
+/// Queries the status of the coordinator and of the broker.
+async fn clusters(
+    fetcher: &Fetcher,
+    access: Access<'_>,
+    targets: &[Target],
+) -> (Queried<coordinator::ClusterResponse>, Queried<broker::Cluster>) {
+    let Access::Gateway(url) = access else {
+        // The reports of the nodes have the rest of the status, but not the settings.
+        let base = base_url(fetcher, access, targets, "coordinator").await;
+        let coordinator = query(fetcher, base, "/v1/cluster").await;
+        return (coordinator.filter(Result::is_ok), None);
+    };
+    tokio::join!(
+        query(fetcher, Some(format!("{url}/coordinator")), "/v1/cluster"),
+        query(fetcher, Some(format!("{url}/broker")), "/v1/cluster"),
+    )
 }
 
 async fn base_url(

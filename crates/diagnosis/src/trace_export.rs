@@ -19,12 +19,18 @@ pub struct ExportTests {
 impl ExportTests {
     /// Makes the gateway at `gateway_url` and each target send its collector a request without spans.
     pub async fn run(fetcher: &Fetcher, gateway_url: &str, targets: &[Target]) -> Self {
+        let (gateway, nodes) =
+            tokio::join!(Box::pin(test(fetcher, gateway_url)), Self::of_nodes(fetcher, targets));
+        Self { gateway, ..nodes }
+    }
+
+    /// Like [`Self::run`], for a service without a gateway.
+    pub async fn of_nodes(fetcher: &Fetcher, targets: &[Target]) -> Self {
         let mut tests = Vec::new();
         for Target { url, .. } in targets {
             tests.push(Box::pin(async move { Some((url.clone(), test(fetcher, url).await?)) }));
         }
-        let (gateway, nodes) = tokio::join!(Box::pin(test(fetcher, gateway_url)), join_all(tests));
-        Self { gateway, nodes: nodes.into_iter().flatten().collect() }
+        Self { gateway: None, nodes: join_all(tests).await.into_iter().flatten().collect() }
     }
 
     /// Replaces the notices in the readiness reports, which may be older than the tests.

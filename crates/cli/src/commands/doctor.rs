@@ -3,6 +3,7 @@
 use anyhow::bail;
 use api::gateway::latest::{RouteList, RouteView};
 use api::gateway::{AVAILABILITY, METHODS, MethodList, ROUTES, UPSTREAMS};
+use api::replica::REPLICATION;
 use diagnosis::{
     Access, ArchiveReport, ArchiveState, ExportTests, Fetcher, Finding, GatewayState, Readiness,
     Survey, Target,
@@ -14,24 +15,63 @@ use crate::http::HttpError;
 use crate::output::{Output, Table, count, say};
 
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
-    let url = session.url(Service::Gateway, "");
-    let fetcher = session.http.fetcher();
-    let (gateway, routes) = gateway_state(&fetcher, &url).await.map_err(HttpError::from)?;
-    let targets = Target::of_upstreams(&gateway.upstreams);
-    let (survey, export_tests) = tokio::join!(
-        Box::pin(Survey::collect(&fetcher, gateway, targets.clone(), Access::Gateway(&url))),
-        Box::pin(ExportTests::run(&fetcher, &url, &targets)),
-    );
-    let survey = survey.with_routes(routes).with_export_tests(export_tests);
+    let survey = if session.endpoints.may_serve(Service::Gateway) {
+        Box::pin(survey_cluster(session)).await?
+    } else {
+        Box::pin(survey_service(session)).await?
+    };
     let findings = survey.findings();
     report(session.output, &findings)?;
     if session.output != Output::Json {
         report_archives(survey.archives());
+        for note in survey.notes() {
+            say!("{note}");
+        }
     }
     match findings.iter().filter(|finding| finding.grave).count() {
         0 => Ok(()),
         errors => bail!("found {}", count(errors as u64, "error")),
     }
+}
+
+/// Surveys all services through the gateway.
+async fn survey_cluster(session: &Session) -> anyhow::Result<Survey> {
+    let url = session.url(Service::Gateway, "");
+    let fetcher = session.http.fetcher();
+    let (gateway, routes) = match gateway_state(&fetcher, &url).await.map_err(HttpError::from) {
+        Ok(state) => state,
+        Err(error) if error.status.is_none() => bail!(
+            "{error}\nTo check a service that has no gateway, pass the URLs of its nodes with \
+             --endpoint."
+        ),
+        Err(error) => return Err(error.into()),
+    };
+    let targets = Target::of_upstreams(&gateway.upstreams);
+    let (survey, export_tests) = tokio::join!(
+        Box::pin(Survey::collect(&fetcher, gateway, targets.clone(), Access::Gateway(&url))),
+        Box::pin(ExportTests::run(&fetcher, &url, &targets)),
+    );
+    Ok(survey.with_routes(routes).with_export_tests(export_tests))
+}
+
+/// Surveys the endpoints, which must be nodes of one service.
+async fn survey_service(session: &Session) -> anyhow::Result<Survey> {
+    let mut services = Service::ALL.to_vec();
+    services.retain(|service| session.endpoints.may_serve(*service));
+    let [service] = services[..] else {
+        bail!("the endpoints are different services; pass a gateway, or the nodes of one service");
+    };
+    let fetcher = session.http.fetcher();
+    let nodes = GatewayState::of_service(service.name(), &session.endpoints.urls());
+    let targets = Target::of_upstreams(&nodes.upstreams);
+    // Unlike a survey, this request reports a rejected token.
+    let status_path = if service == Service::Replica { REPLICATION } else { "/v1/cluster" };
+    fetcher.get(&session.url(service, ""), status_path).await.map_err(HttpError::from)?;
+    let (survey, export_tests) = tokio::join!(
+        Box::pin(Survey::collect(&fetcher, nodes, targets.clone(), Access::Direct)),
+        Box::pin(ExportTests::of_nodes(&fetcher, &targets)),
+    );
+    Ok(survey.with_export_tests(export_tests))
 }
 
 /// Returns the state of the gateway, and its routes with all of their settings.

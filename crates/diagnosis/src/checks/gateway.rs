@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use api::gateway::{AvailabilityList, EndpointHealth, EndpointView, UpstreamList};
 
+use super::bounded;
 use crate::conflict::conflict_kind;
 use crate::{Finding, GatewayState, Nodes};
 
@@ -17,30 +18,20 @@ pub(crate) fn check_availability(list: &AvailabilityList, in_use: &BTreeSet<&str
             format!("{}: no node is available{}", view.service, since.unwrap_or_default());
         Finding::error(problem, "Start its nodes, or check their logs.")
     });
-    findings.collect()
+    bounded(findings.collect(), "services have no available node")
 }
 
-/// Reports services that were never discovered. The gateway samples availability once a second, so
-/// a service with endpoints may have no sample yet.
+/// Reports the services that a route or a method needs, but that the gateway has never discovered.
 pub(crate) fn check_missing_services(state: &GatewayState) -> Vec<Finding> {
-    let is_discovered = |service: &str| {
-        state
-            .upstreams
-            .upstreams
-            .iter()
-            .any(|upstream| upstream.service == service && !upstream.endpoints.is_empty())
-            || state.availability.services.iter().any(|view| view.service == service)
-    };
-    let missing =
-        ["coordinator", "broker", "replica"].into_iter().filter(|name| !is_discovered(name));
+    let discovered = state.discovered_services();
+    let missing = state.called_services().into_iter().filter(|name| !discovered.contains(name));
     let findings = missing.map(|service| {
-        let problem = format!("{service}: the gateway has not discovered any node");
         Finding::warning(
-            problem,
-            "If you use this service, check its coordinator.endpoints setting.",
+            format!("{service}: the gateway has not discovered any node"),
+            "Start and register an instance, or delete the routes and methods that lead to it.",
         )
     });
-    findings.collect()
+    bounded(findings.collect(), "services of routes or methods have no instance")
 }
 
 /// Reports ejected endpoints, and configured coordinator endpoints that are not members.
@@ -63,11 +54,14 @@ pub(crate) fn check_upstreams(list: &UpstreamList, nodes: &Nodes) -> Vec<Finding
         let problem = format!("the coordinator endpoint {url} is unreachable and is not a member");
         Finding::warning(problem, "Remove it from coordinator.endpoints.")
     });
-    ejected.map(finding).chain(obsolete).collect()
+    let mut findings = bounded(ejected.map(finding).collect(), "endpoints are ejected");
+    findings.extend(obsolete);
+    findings
 }
 
 #[cfg(test)]
 mod tests {
+    use api::gateway::RouteSpec;
     use serde_json::{Value, json};
 
     use super::*;
@@ -92,25 +86,30 @@ mod tests {
     }
 
     #[test]
-    fn service_without_endpoints_and_samples_is_warning() {
+    fn undiscovered_service_is_warning_only_if_route_needs_it() {
         let endpoint = json!({ "endpoint": "http://b", "source": "static", "health": "healthy", "breaker": "closed",
             "in_flight": 0, "requests": 0, "failures": 0, "pool": { "open": 0, "idle": 0, "max": 1, "waiting": 0 } });
         let upstreams = json!({ "upstreams": [
             { "service": "broker", "budget_left": 0, "endpoints": [endpoint] },
             { "service": "replica", "budget_left": 0, "endpoints": [] },
         ] });
+        let routes = ["broker", "coordinator", "shop"].map(|name| json!({ "service": name }));
         check(
-            |(upstreams, availability): &(UpstreamList, AvailabilityList)| {
+            |(upstreams, availability, routes): &(
+                UpstreamList,
+                AvailabilityList,
+                Vec<RouteSpec>,
+            )| {
                 check_missing_services(&GatewayState {
                     upstreams: upstreams.clone(),
                     availability: availability.clone(),
                     readiness: Readiness::default(),
-                    routes: Vec::new(),
+                    routes: routes.clone(),
                     methods: Vec::new(),
                 })
             },
-            json!([upstreams, { "services": [view("coordinator", &[])] }]),
-            &[(false, "replica: the gateway has not discovered any node")],
+            json!([upstreams, { "services": [view("coordinator", &[])] }, routes]),
+            &[(false, "shop: the gateway has not discovered any node")],
         );
     }
 }

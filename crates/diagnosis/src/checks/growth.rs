@@ -1,14 +1,20 @@
-//! Checks for data that grows without a limit, and for storage limits that are nearly reached.
+//! Checks for unlimited data that has grown large, and for storage limits that are nearly reached.
 
 use std::cmp::Reverse;
 
 use api::broker::{QueueView, StorageLimitList, StorageLimitView, TopicView};
 use api::coordinator::ClusterResponse;
 
+use super::bounded;
 use crate::Finding;
+use crate::text::{percent, size};
 
-/// Size from which a compacted topic, or a broker without any storage limit, is reported.
-const LARGE_BYTES: u64 = 1 << 30;
+/// Share of the smallest broker disk from which one kind of unlimited data is reported.
+const DISK_PERCENT: u64 = 10;
+/// The assumed size of a disk if no broker has reported one.
+const DEFAULT_DISK_BYTES: u64 = 100 << 30;
+/// Share of the coordinator's quota from which an unlimited history is reported.
+const QUOTA_PERCENT: u64 = 50;
 /// Capacity from which a queue counts as unlimited. Every queue has a capacity.
 const UNLIMITED_CAPACITY_BYTES: u64 = 100 << 30;
 /// Maximum number of names in one finding.
@@ -22,6 +28,8 @@ pub(crate) struct StoredData<'a> {
     /// `None` for a broker of a release without storage limits.
     pub(crate) limits: Option<&'a StorageLimitList>,
     pub(crate) coordinator: Option<&'a ClusterResponse>,
+    /// The size of the smallest disk of a broker.
+    pub(crate) disk_bytes: Option<u64>,
 }
 
 /// A warning about data that grows, and the current size of that data.
@@ -39,17 +47,16 @@ struct NamedSize<'a> {
 /// Returns the storage limits that need attention, and then the unlimited data, largest first.
 pub(crate) fn check_growth(data: &StoredData<'_>) -> Vec<Finding> {
     let mut growths = data.broker_growths();
-    let missing_limit = data.missing_limit(&growths);
+    let disk_bytes = data.disk_bytes.unwrap_or(DEFAULT_DISK_BYTES);
+    growths.retain(|growth| percent(growth.bytes, disk_bytes) >= DISK_PERCENT);
     if let Some(growth) = data.coordinator.and_then(history_growth) {
         growths.push(growth);
     }
     growths.sort_by_key(|growth| Reverse(growth.bytes));
 
-    let mut findings: Vec<_> = data.storage_limits().iter().filter_map(check_limit).collect();
+    let limits = data.storage_limits().iter().filter_map(check_limit).collect();
+    let mut findings = bounded(limits, "storage limits are reached or nearly reached");
     findings.extend(growths.into_iter().map(|growth| growth.finding));
-    if let Some(finding) = missing_limit {
-        findings.push(finding);
-    }
     findings
 }
 
@@ -70,10 +77,10 @@ impl StoredData<'_> {
                 continue;
             }
             let size = NamedSize { name: &topic.name, bytes: topic.bytes };
-            if !topic.compact_by_key {
-                plain_topics.push(size);
-            } else if topic.bytes >= LARGE_BYTES {
+            if topic.compact_by_key {
                 compacted_topics.push(size);
+            } else {
+                plain_topics.push(size);
             }
         }
         let mut queues = Vec::new();
@@ -99,25 +106,12 @@ impl StoredData<'_> {
             list_growth(
                 "queues with a capacity of 100 GiB or more and no message TTL",
                 queues,
-                "Lower capacity.bytes or set message_ttl_seconds with `quartet queue create`.",
+                "Consume their messages, set message_ttl_seconds, or run `quartet storage-limit set \
+                 PREFIX SIZE`.",
             ),
             self.limits.and_then(stream_growth),
         ];
         growths.into_iter().flatten().collect()
-    }
-
-    /// Reports a broker without any storage limit, unless its data is small and bounded.
-    fn missing_limit(&self, growths: &[Growth]) -> Option<Finding> {
-        let topic_bytes: u64 = self.topics.iter().map(|topic| topic.bytes).sum();
-        let queue_bytes: u64 = self.queues.iter().map(|queue| queue.stats.bytes).sum();
-        let is_harmless = growths.is_empty() && topic_bytes + queue_bytes < LARGE_BYTES;
-        if is_harmless || !self.limits?.storage_limits.is_empty() {
-            return None;
-        }
-        Some(Finding::warning(
-            "the broker has no storage limit, so one client can fill its disks",
-            "Set one per application with `quartet storage-limit set PREFIX SIZE`.",
-        ))
     }
 }
 
@@ -135,6 +129,7 @@ fn check_limit(limit: &StorageLimitView) -> Option<Finding> {
 
 /// Names the largest of `items`.
 fn list_growth(title: &str, mut items: Vec<NamedSize<'_>>, remedy: &str) -> Option<Growth> {
+    items.retain(|item| item.bytes > 0);
     if items.is_empty() {
         return None;
     }
@@ -168,18 +163,8 @@ fn history_growth(coordinator: &ClusterResponse) -> Option<Growth> {
         ),
         "Set history_revisions or history_seconds, unless a client compacts the history.",
     );
-    coordinator.unlimited_history.then_some(Growth { bytes, finding })
-}
-
-/// Formats a size, such as `3.4 MiB`.
-fn size(bytes: u64) -> String {
-    for (unit, shift) in [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)] {
-        let unit_bytes = 1_u64 << shift;
-        if bytes >= unit_bytes {
-            return format!("{:.1} {unit}", bytes as f64 / unit_bytes as f64);
-        }
-    }
-    format!("{bytes} B")
+    let is_large = percent(bytes, coordinator.cluster.quota_bytes) >= QUOTA_PERCENT;
+    (coordinator.unlimited_history && is_large).then_some(Growth { bytes, finding })
 }
 
 #[cfg(test)]
@@ -187,6 +172,7 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
+    use crate::fixtures::warnings;
 
     fn topic(name: &str, bytes: u64, retention: &Value, is_compacted: bool) -> TopicView {
         let view = json!({ "name": name, "partitions": 1, "replicas": 1, "retention": retention,
@@ -206,14 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn unlimited_data_is_listed_largest_first_as_warnings() {
+    fn unlimited_data_is_reported_only_above_share_of_disk_or_quota() {
         let unlimited = json!({});
         let topics = [
+            topic("empty", 0, &unlimited, false),
             topic("small", 5, &unlimited, false),
             topic("large", 3 << 20, &unlimited, false),
             topic("retained", 9 << 30, &json!({ "seconds": 5 }), false),
-            topic("few-keys", 1 << 20, &unlimited, true),
-            topic("many-keys", 2 << 30, &unlimited, true),
+            topic("many-keys", 4 << 20, &unlimited, true),
         ];
         let huge = json!({ "bytes": u64::MAX });
         let queues = [
@@ -222,26 +208,31 @@ mod tests {
             queue("default", &json!({ "capacity": { "bytes": 1 << 30 } })),
         ];
         let limits =
-            from_value(json!({ "storage_limits": [], "unlimited_stream_bytes": 7 })).unwrap();
-        let coordinator = from_value(json!({ "cluster_id": "1", "term": 1, "revision": 1,
-            "compact_revision": 0, "keys": 0, "leases": 0, "store_bytes": 8_192,
-            "quota_bytes": 1 << 30, "members": [], "unlimited_history": true }))
-        .unwrap();
-        let data = StoredData {
-            topics: &topics,
-            queues: &queues,
-            limits: Some(&limits),
-            coordinator: Some(&coordinator),
+            from_value(json!({ "storage_limits": [], "unlimited_stream_bytes": 42 })).unwrap();
+        let found = |disk_bytes: Option<u64>, quota_bytes: u64| {
+            let coordinator = from_value(json!({ "cluster_id": "1", "term": 1, "revision": 1,
+                "compact_revision": 0, "keys": 0, "leases": 0, "store_bytes": 8_192,
+                "quota_bytes": quota_bytes, "members": [], "unlimited_history": true }))
+            .unwrap();
+            warnings(check_growth(&StoredData {
+                topics: &topics,
+                queues: &queues,
+                limits: Some(&limits),
+                coordinator: Some(&coordinator),
+                disk_bytes,
+            }))
         };
         let expected = [
-            "large compacted topics that grow with every new key: many-keys (2.0 GiB)",
+            "large compacted topics that grow with every new key: many-keys (4.0 MiB)",
             "topics without a retention limit: large (3.0 MiB), small (5 B)",
             "the coordinator compacts its history only near its quota: it holds 8.0 KiB",
             "queues with a capacity of 100 GiB or more and no message TTL: huge (4.0 KiB)",
-            "streams without an expiry or a storage limit hold 7 B",
-            "the broker has no storage limit, so one client can fill its disks",
+            "streams without an expiry or a storage limit hold 42 B",
         ];
-        assert_eq!(problems(&data), expected.map(|problem| (false, problem.to_owned())));
+        assert_eq!(found(Some(420), 16_384), expected);
+        assert_eq!(found(Some(40 << 20), 16_385), expected[..1]);
+        assert_eq!(found(Some(1 << 30), 1 << 30), [""; 0]);
+        assert_eq!(found(None, 1 << 30), [""; 0]);
     }
 
     #[test]
@@ -251,7 +242,12 @@ mod tests {
         for (prefix, used_bytes) in [("a.", 79), ("b.", 80), ("c.", 100)] {
             limits.storage_limits.push(StorageLimitView::new(prefix.to_owned(), 100, used_bytes));
         }
-        let data = StoredData { topics: &topics, limits: Some(&limits), ..StoredData::default() };
+        let data = StoredData {
+            topics: &topics,
+            limits: Some(&limits),
+            disk_bytes: Some(100),
+            ..StoredData::default()
+        };
         let expected = [
             (false, "storage limit b. is 80% used: 80 B of 100 B".to_owned()),
             (true, "storage limit c. is reached and rejects writes: 100 B of 100 B".to_owned()),
@@ -260,19 +256,15 @@ mod tests {
     }
 
     #[test]
-    fn small_bounded_data_needs_no_storage_limit() {
-        let topics = [topic("t", 5, &json!({ "bytes": 9 }), false)];
-        let limits = StorageLimitList::default();
-        let data = StoredData { topics: &topics, limits: Some(&limits), ..StoredData::default() };
-        assert!(problems(&data).is_empty());
-    }
-
-    #[test]
     fn long_list_is_cut_after_largest_names() {
         let topics: Vec<_> = (1..=12)
             .map(|number| topic(&format!("t{number}"), number, &json!({}), false))
             .collect();
-        let findings = problems(&StoredData { topics: &topics, ..StoredData::default() });
+        let findings = problems(&StoredData {
+            topics: &topics,
+            disk_bytes: Some(100),
+            ..StoredData::default()
+        });
         assert!(findings[0].1.ends_with("t4 (4 B), t3 (3 B) and 2 more"), "{findings:?}");
     }
 }

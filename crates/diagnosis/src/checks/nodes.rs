@@ -38,6 +38,9 @@ pub(crate) fn check_nodes(
             versions.insert(version);
         }
     }
+    if !nodes.reports.iter().any(|report| report.target.service == "gateway") {
+        findings.extend(check_unlisted_gateway(&gateway.readiness));
+    }
     findings.extend(super::groups::check_groups(&checks));
     if versions.len() > 1 {
         let problem =
@@ -56,6 +59,15 @@ fn check_gateway(readiness: &Readiness) -> Option<Finding> {
         readiness.checks.iter().find(|check| check.name == "coordinator_watch" && !check.ok)?;
     let problem = format!("gateway: {}", stale.reason.as_deref().unwrap_or_default());
     Some(Finding::error(problem, STALE_REMEDY))
+}
+
+/// Checks the definitions and keys of a gateway that has no coordinator to register in.
+fn check_unlisted_gateway(readiness: &Readiness) -> Vec<Finding> {
+    let mut checks = readiness.checks.clone();
+    checks.retain(|check| {
+        ["datacenters", "definitions", "jwks", "routes_file"].contains(&&*check.name)
+    });
+    check_readiness("gateway", &Readiness { checks }, &[])
 }
 
 /// Omits checks that repeat one of `conflicts`, which are reported as ejected endpoints.
@@ -96,10 +108,20 @@ fn remedy(check: &str) -> &'static str {
         "damage" => {
             "Check the disk. If the damage is not repaired, see docs/operations/corruption.md."
         }
+        "definitions" => {
+            "Replace or delete them. GET /v1/routes and GET /v1/methods show the errors."
+        }
         "disk" => "Free space on the disk, or repair it. The node recovers by itself.",
         "jobs" => {
             "Fix the reported cause; the job retries by itself. Restart the node if it hangs."
         }
+        "jwks" => {
+            "Check that the gateway can reach the issuer. The route's dashboard page has the error."
+        }
+        "lost_messages" => {
+            "Fix the reported cause. This warning ends 5 minutes after the last lost message."
+        }
+        "routes_file" => "Correct the file; the gateway's log has the error. It reloads by itself.",
         "quorum" => {
             "Check that a majority of the members runs and can reach this node in both directions."
         }
@@ -135,5 +157,15 @@ mod tests {
             ),
         ];
         assert_eq!(check_readiness("g", &readiness, &["conflicting cluster: listed"]), expected);
+    }
+
+    #[test]
+    fn notices_of_gateway_without_coordinator_are_reported() {
+        let mut gateway = GatewayState::of_service("broker", &[]);
+        let reason = Some("invalid".to_owned());
+        let check = Check { name: "routes_file".to_owned(), ok: false, reason, notice: true };
+        gateway.readiness.checks.push(check);
+        let expected = [Finding::warning("gateway, routes_file: invalid", remedy("routes_file"))];
+        assert_eq!(check_nodes(&gateway, &Nodes::default(), &[]), expected);
     }
 }

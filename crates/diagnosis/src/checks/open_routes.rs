@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::gateway::UpstreamList;
 use api::gateway::latest::{RouteSpec, RouteView};
 
+use super::bounded;
 use crate::Finding;
 
 const REMEDY: &str = "Give both routes the same `auth`. If the open route is meant to be public, set \
@@ -54,7 +55,9 @@ pub(crate) fn check_open_routes(routes: &[RouteView], upstreams: &UpstreamList) 
             other.name
         ))
     };
-    open.into_iter().filter_map(problem).map(|problem| Finding::warning(problem, REMEDY)).collect()
+    let problems = open.into_iter().filter_map(problem);
+    let findings = problems.map(|problem| Finding::warning(problem, REMEDY)).collect();
+    bounded(findings, "open routes may bypass a protected one")
 }
 
 /// Returns true if the route has no `auth`, or only one that rejects some addresses.

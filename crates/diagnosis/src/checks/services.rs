@@ -7,12 +7,10 @@ use api::{broker, coordinator};
 
 use crate::Finding;
 
-/// Fill level at which a queue is about to reject messages.
-const FULL_PERCENT: u64 = 90;
-/// Age of the oldest message above which a queue with nothing in flight has no active consumer.
-const UNCONSUMED_SECONDS: f64 = 600.0;
 /// Replication lag above which a replica is reported.
 const LAG_MS: u64 = 10_000;
+/// Number of unapplied log entries above which a node is reported, as in the alert `QuartetReplicaBehind`.
+const UNAPPLIED_ENTRIES: u64 = 100_000;
 
 pub(crate) fn check_coordinators(cluster: &coordinator::Cluster) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -67,51 +65,19 @@ pub(crate) fn check_brokers(cluster: &broker::Cluster) -> Vec<Finding> {
     findings
 }
 
-pub(crate) fn check_queues(list: &broker::QueueList) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let dead: BTreeSet<&str> =
-        list.queues.iter().filter_map(|queue| queue.config.dead_letter.as_deref()).collect();
-    for broker::QueueView { name, config, stats, .. } in &list.queues {
-        let fill =
-            |used: u64, limit: Option<u64>| limit.map_or(0, |limit| used * 100 / limit.max(1));
-        let fullest = fill(stats.messages, config.capacity.messages)
-            .max(fill(stats.bytes, config.capacity.bytes));
-        let is_unconsumed = stats.in_flight == 0
-            && stats.ready > 0
-            && stats.oldest_age_seconds.is_some_and(|age| age > UNCONSUMED_SECONDS);
-        if fullest >= FULL_PERCENT {
-            let problem = format!("queue {name} is {fullest}% full");
-            findings.push(Finding::error(
-                problem,
-                "Add consumers, or raise its capacity before it overflows.",
-            ));
-        }
-        if dead.contains(name.as_str()) {
-            if stats.messages > 0 {
-                let problem =
-                    format!("queue {name} holds {}", count(stats.messages, "dead letter"));
-                findings.push(Finding::warning(
-                    problem,
-                    "Inspect them with `quartet queue peek`; retry them with `quartet queue redrive`.",
-                ));
-            }
-        } else if is_unconsumed {
-            let problem = format!(
-                "queue {name} has {} and no active consumer",
-                count(stats.ready, "message")
-            );
-            findings.push(Finding::warning(problem, "Start its consumers, or purge it."));
-        }
-    }
-    findings
-}
-
 pub(crate) fn check_replica(status: &ReplicationStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(fault) = &status.fault {
         findings.push(Finding::error(
             format!("replica {}: {fault}", status.node),
             "Fix the reported cause; the node's log has details.",
+        ));
+    }
+    let unapplied = status.durable_index.saturating_sub(status.applied_index);
+    if unapplied > UNAPPLIED_ENTRIES {
+        findings.push(Finding::warning(
+            format!("replica {} has {unapplied} log entries that are not applied yet", status.node),
+            "Check its disk, or reduce the write rate.",
         ));
     }
     for replica in &status.replicas {
@@ -164,10 +130,6 @@ pub(crate) fn check_replica_groups(replicas: &[(&str, &ReplicationStatus)]) -> V
     groups.into_iter().map(finding).collect()
 }
 
-fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -215,28 +177,15 @@ mod tests {
     }
 
     #[test]
-    fn full_or_unconsumed_queue_is_reported() {
-        let queue = |name: &str, config: serde_json::Value, messages: u64, age: f64| {
-            json!({ "name": name, "config": config, "created_at": "", "stats": {
-                "messages": messages, "bytes": 0, "ready": messages, "in_flight": 0, "delayed": 0, "by_priority": [],
-                "oldest_age_seconds": age, "sent": 0, "acked": 0, "redelivered": 0, "dead_lettered": 0, "expired": 0,
-                "discarded": 0, "refused": 0 } })
+    fn replica_whose_engine_falls_behind_is_reported() {
+        let status = |durable: u64| {
+            json!({ "group": "main", "node": "r1", "role": "primary", "epoch": 1, "last": "1:1", "first_index": 1,
+                "durable_index": durable, "commit_index": 1, "applied_index": 1, "digest": "0",
+                "resyncs": { "log": 0, "truncate": 0, "snapshot": 0 } })
         };
-        let queues = json!({ "queues": [
-            queue("busy", json!({ "dead_letter": "dead", "capacity": { "messages": 10 } }), 9, 1.0),
-            queue("dead", json!({}), 2, 9e9),
-            queue("old", json!({}), 3, 9e9),
-            queue("new", json!({}), 3, 1.0),
-        ] });
-        check(
-            check_queues,
-            queues,
-            &[
-                (true, "queue busy is 90% full"),
-                (false, "queue dead holds 2 dead letters"),
-                (false, "queue old has 3 messages and no active consumer"),
-            ],
-        );
+        check(check_replica, status(100_001), &[]);
+        let expected = "replica r1 has 100001 log entries that are not applied yet";
+        check(check_replica, status(100_002), &[(false, expected)]);
     }
 
     #[test]
