@@ -2,14 +2,11 @@
 //!
 //! A request whose connection closes before the response is reported with status 499, as in nginx.
 
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
 use super::metrics::ActiveRequest;
 use crate::clock::now;
-use crate::trace::{self, ActiveSpan, Fate, Scope, Span, TraceContext, Value};
-
-/// The response header with the request's trace ID.
-const X_TRACE_ID: HeaderName = HeaderName::from_static("x-trace-id");
+use crate::trace::{self, ActiveSpan, Fate, Scope, Span, TraceContext, TraceId, Value, X_TRACE_ID};
 
 /// The status and problem code of a request whose client received no response.
 const CANCELLED_STATUS: u16 = 499;
@@ -95,7 +92,7 @@ impl Observation {
     /// the span if it is recorded, so that the caller can keep it open while the body is sent.
     pub fn finish<R>(&mut self, mut response: Option<&mut Response<R>>) -> Option<ActiveSpan> {
         if let Some(response) = &mut response {
-            self.set_trace_id(response.headers_mut());
+            self.set_trace_id(self.context.trace_id, response.headers_mut());
         }
         let sent = response.as_deref();
         if sent.is_some_and(|response| response.extensions().get::<Undelivered>().is_some()) {
@@ -108,10 +105,19 @@ impl Observation {
         }
         let is_idle = self.is_idle() || (self.is_proxied_probe && status.is_success());
         if is_idle && let Some(response) = response {
-            trace::insert_idle(response.headers_mut());
+            self.report_idle(response.headers_mut());
         }
         self.measure(status.as_u16(), is_idle);
         self.span.take()
+    }
+
+    #[cold]
+    fn report_idle(&self, headers: &mut HeaderMap) {
+        trace::insert_idle(headers);
+        let recording = self.span.as_ref().and_then(ActiveSpan::recording);
+        if let Some(trace_id) = recording.and_then(|recording| recording.substitute()) {
+            self.set_trace_id(trace_id, headers);
+        }
     }
 
     fn is_idle(&self) -> bool {
@@ -126,8 +132,8 @@ impl Observation {
         }
     }
 
-    fn set_trace_id(&self, headers: &mut HeaderMap) {
-        let id = HeaderValue::from_bytes(&self.context.trace_id.hex());
+    fn set_trace_id(&self, trace_id: TraceId, headers: &mut HeaderMap) {
+        let id = HeaderValue::from_bytes(&trace_id.hex());
         let id = id.expect("hex digits are a valid header value");
         if self.keeps_header {
             headers.entry(X_TRACE_ID).or_insert(id);

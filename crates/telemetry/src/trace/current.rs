@@ -13,6 +13,7 @@ use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
 use pin_project_lite::pin_project;
 
 use super::bridge::{self, Bridged};
+use super::pipeline::pipeline;
 use super::recording::Recording;
 use super::sdk_span::SdkSpan;
 use super::tracestate::VendorState;
@@ -154,6 +155,13 @@ pub(super) fn running_context() -> Option<TraceContext> {
 #[must_use]
 pub fn is_recorded() -> bool {
     CURRENT.try_with(|scope| scope.borrow().recording.is_some()).unwrap_or(false)
+}
+
+/// Returns true if a span in a sampled trace would be recorded now, even if the current span is not.
+/// It is false in a process that exports no spans, and in [untraced](WithContext::untraced) work.
+#[must_use]
+pub fn may_record() -> bool {
+    pipeline().is_some() && !with_scope(Scope::is_untraced)
 }
 
 /// Sets an attribute on the current span, if it is recorded.

@@ -13,6 +13,9 @@
 //! | `idle` | A response | The service has discarded its spans. |
 //!
 //! A release without the header ignores it and keeps its own spans.
+//!
+//! A request whose work is recorded in another trace, such as that of the message that it delivers, is
+//! discarded in the same way. Its response names that trace in `x-trace-id`.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -20,12 +23,15 @@ use std::time::Instant;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use super::TraceId;
 use super::current::{Scope, recording};
 use super::recording::Recording;
 use crate::clock::now;
 use crate::mutex::lock;
 
 const HEADER: HeaderName = HeaderName::from_static("x-quartet-trace");
+/// The response header with the request's trace ID.
+pub(crate) const X_TRACE_ID: HeaderName = HeaderName::from_static("x-trace-id");
 const PROVISIONAL: HeaderValue = HeaderValue::from_static("provisional");
 const IDLE: HeaderValue = HeaderValue::from_static("idle");
 
@@ -68,6 +74,8 @@ pub(super) struct Retention(Mutex<State>);
 struct State {
     fate: Fate,
     held: VecDeque<HeldSpan>,
+    /// The trace that records the work of the request in its place.
+    substitute: Option<TraceId>,
 }
 
 #[derive(Debug)]
@@ -78,7 +86,7 @@ struct HeldSpan {
 
 impl Retention {
     pub(super) const fn new(fate: Fate) -> Self {
-        Self(Mutex::new(State { fate, held: VecDeque::new() }))
+        Self(Mutex::new(State { fate, held: VecDeque::new(), substitute: None }))
     }
 
     pub(super) fn fate(&self) -> Fate {
@@ -90,6 +98,15 @@ impl Retention {
         if state.fate == Fate::Undecided {
             state.fate = Fate::Idle;
         }
+    }
+
+    pub(super) fn substitute(&self) -> Option<TraceId> {
+        lock(&self.0).substitute
+    }
+
+    fn mark_recorded_in(&self, trace_id: TraceId) {
+        self.mark_idle();
+        lock(&self.0).substitute = Some(trace_id);
     }
 
     /// Exports the held spans and all later ones, unless the request has ended as idle.
@@ -162,6 +179,14 @@ pub fn mark_idle() {
     }
 }
 
+/// Declares that another trace records the work of the current request. As with [`mark_idle`], the
+/// request's own trace is then discarded, and `x-trace-id` in the response names `trace_id` instead.
+pub fn mark_recorded_in(trace_id: TraceId) {
+    if let Some(recording) = recording() {
+        recording.retention().mark_recorded_in(trace_id);
+    }
+}
+
 /// Declares that the current request has delivered or changed something, so its trace is kept.
 pub fn mark_active() {
     if let Some(recording) = recording() {
@@ -188,10 +213,13 @@ pub fn delegate_idleness(request: &mut HeaderMap) {
 /// Keeps or discards the trace of a proxied request, as the service that sent `response` did.
 pub fn follow_upstream(response: &HeaderMap) {
     let Some(recording) = recording() else { return };
-    if response.get(HEADER) == Some(&IDLE) {
-        recording.retention().mark_idle();
-    } else {
-        recording.retention().keep();
+    if response.get(HEADER) != Some(&IDLE) {
+        return recording.retention().keep();
+    }
+    let named = response.get(X_TRACE_ID).and_then(|id| const_hex::decode_to_array(id).ok());
+    match named {
+        Some(trace_id) => recording.retention().mark_recorded_in(TraceId(trace_id)),
+        None => recording.retention().mark_idle(),
     }
 }
 

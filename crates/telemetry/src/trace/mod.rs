@@ -26,9 +26,13 @@ mod value;
 
 pub use compact::{STEP_DURATION, Timeline, is_compact};
 pub use context::{InvalidTraceparent, SpanId, TraceContext, TraceId};
-pub use current::{InContext, WithContext, annotate, annotate_request, current, is_recorded};
+pub use current::{
+    InContext, WithContext, annotate, annotate_request, current, is_recorded, may_record,
+};
 pub use enclosing::{add_event, fail_request, rename_request};
-pub use idle::{delegate_idleness, follow_upstream, is_idle, mark_active, mark_idle};
+pub use idle::{
+    delegate_idleness, follow_upstream, is_idle, mark_active, mark_idle, mark_recorded_in,
+};
 pub use message::{BAGGAGE, SpanHandle, baggage};
 pub use propagate::{
     Propagators, inject, inject_traceparent, inject_untraced, insert_traceparent, traceparent,
@@ -41,7 +45,7 @@ pub use value::Value;
 
 pub(crate) use compact::CompactOutput;
 pub(crate) use current::{Scope, recording, run_in};
-pub(crate) use idle::{Fate, insert_idle};
+pub(crate) use idle::{Fate, X_TRACE_ID, insert_idle};
 pub(crate) use ids::Ids;
 pub(crate) use pipeline::{export_layer, install};
 pub(crate) use propagate::extract;

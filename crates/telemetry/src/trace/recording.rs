@@ -12,7 +12,7 @@ use super::compact::CompactSpan;
 use super::current::Scope;
 use super::idle::{Fate, Retention};
 use super::sdk_span::SdkSpan;
-use super::{TraceContext, Value};
+use super::{TraceContext, TraceId, Value};
 use crate::clock::now;
 use crate::span_encoding::ValueRef;
 
@@ -74,6 +74,11 @@ impl Recording {
     /// Returns true if the trace is discarded unless the request delivers something or fails.
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self.retention().fate(), Fate::Idle | Fate::Discarded)
+    }
+
+    /// The trace that records the work of an idle request in its place.
+    pub(crate) fn substitute(&self) -> Option<TraceId> {
+        self.retention().substitute()
     }
 
     pub(super) fn set(&self, key: &'static str, value: Value) {
