@@ -112,7 +112,8 @@ class Consumers(CaptureTest):
         _, properties, body = self.get_with_pika("billing")
         self.assertEqual((body, properties.content_type), (b"7,42", "text/csv"))
         self.assertEqual(properties.headers["subject"], "orders.eu.paid")
-        self.assertEqual(properties.headers["traceparent"], headers["traceparent"])
+        # The parent ID is that of the capture's span.
+        self.assertRegex(properties.headers["traceparent"], f"^00-{trace_id}-[0-9a-f]{{16}}-01$")
         pushed_headers, pushed_body = requests.get(timeout=WAIT_SECONDS)
         self.assertEqual((pushed_headers["x-attr-tenant"], pushed_body), ("acme", b"7,42"))
 

@@ -8,9 +8,10 @@ from typing import Any
 from urllib.request import urlopen
 
 JAEGER = "http://localhost:16686"
-MAX_ORDER_SPANS = 29
+MAX_ORDER_SPANS = 33
 # Longer than the longest poll of the shop and the export delay together.
 IDLE_SECONDS = 12
+ACK = "quartet-broker: ack paid"
 
 ORDER_TREE = """\
 quartet-gateway
@@ -25,6 +26,7 @@ quartet-gateway
           invoices: process paid
             quartet-gateway
               quartet-replica
+          quartet-broker: receive paid
           quartet-gateway
             quartet-broker
           shipping: process paid
@@ -38,13 +40,14 @@ quartet-gateway
 
 def label(span: dict[str, Any]) -> str:
     service: str = span["service"]
-    return service if service.startswith("quartet-") else f"{service}: {span['name']}"
+    is_request = service.startswith("quartet-") and not span["name"].startswith(("receive ", "ack "))
+    return service if is_request else f"{service}: {span['name']}"
 
 
 def render(span: dict[str, Any], spans: list[dict[str, Any]], depth: int) -> str:
-    """Returns the tree below `span`. A forwarded request is omitted, because it depends on the leader's place."""
+    """Returns the tree below `span`, without forwarded requests and acks, whose places depend on the brokers."""
     children = [child for child in spans if child["parent_span_id"] == span["span_id"]]
-    subtrees = [render(child, spans, depth + 1) for child in children if label(child) != label(span)]
+    subtrees = [render(child, spans, depth + 1) for child in children if label(child) not in (label(span), ACK)]
     return "  " * depth + label(span) + "\n" + "".join(sorted(subtrees))
 
 
@@ -55,6 +58,8 @@ def order_failure(trace_id: str) -> str | None:
     tree = "".join(render(span, spans, 0) for span in spans if span["parent_span_id"] not in ids)
     if tree != ORDER_TREE:
         return f"the order has this tree:\n{tree}"
+    if ACK not in map(label, spans):
+        return "the order lacks the ack of its invoice"
     if len(spans) > MAX_ORDER_SPANS:
         return f"the order has {len(spans)} spans"
     return None

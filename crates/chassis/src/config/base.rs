@@ -256,11 +256,58 @@ impl TelemetrySettings {
 
 /// Tracing settings for messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(from = "MessagingTable", into = "MessagingTable")]
 #[non_exhaustive]
 pub struct MessagingSettings {
-    /// `link`: a delivery links to its publish. `parent`: it also shows in the publisher's trace.
+    /// The relation between the delivery of a single message and the publisher's trace.
     pub correlation: Correlation,
+    /// The setting is `parent` and not `auto`. The released [`Correlation`] cannot tell them apart.
+    includes_batches: bool,
+}
+
+impl MessagingSettings {
+    /// Returns the relation between the delivery of a batch and the traces of its publishers.
+    #[must_use]
+    pub const fn batch_correlation(&self) -> Correlation {
+        if self.includes_batches { self.correlation } else { Correlation::Link }
+    }
+}
+
+/// [`MessagingSettings`] as a configuration file has them.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct MessagingTable {
+    correlation: CorrelationValue,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum CorrelationValue {
+    #[default]
+    Auto,
+    Link,
+    Parent,
+}
+
+impl From<MessagingTable> for MessagingSettings {
+    fn from(table: MessagingTable) -> Self {
+        let correlation = match table.correlation {
+            CorrelationValue::Link => Correlation::Link,
+            CorrelationValue::Auto | CorrelationValue::Parent => Correlation::Parent,
+        };
+        Self { correlation, includes_batches: table.correlation == CorrelationValue::Parent }
+    }
+}
+
+impl From<MessagingSettings> for MessagingTable {
+    fn from(settings: MessagingSettings) -> Self {
+        let correlation = match settings.correlation {
+            Correlation::Link => CorrelationValue::Link,
+            Correlation::Parent if settings.includes_batches => CorrelationValue::Parent,
+            Correlation::Parent => CorrelationValue::Auto,
+        };
+        Self { correlation }
+    }
 }
 
 /// The relation between a delivery's span and the publisher's trace.
@@ -268,9 +315,10 @@ pub struct MessagingSettings {
 #[serde(rename_all = "lowercase")]
 pub enum Correlation {
     /// A span link between separate traces.
-    #[default]
     Link,
-    /// A span link, and also a span in the publisher's trace.
+    /// A span in the publisher's trace, which also has the link.
+    #[default]
+    #[serde(alias = "auto")]
     Parent,
 }
 

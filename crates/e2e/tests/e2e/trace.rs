@@ -9,7 +9,7 @@ use crate::otlp_sink::{ExportedSpan, Sink, hex};
 
 /// Services export spans periodically, and flush the rest when they stop.
 #[tokio::test(flavor = "multi_thread")]
-async fn publish_through_gateway_forms_one_trace_that_delivery_links_to() {
+async fn publish_through_gateway_and_its_delivery_form_one_trace() {
     let sink = Sink::start().await;
     let telemetry = format!("[telemetry]\notlp_endpoint = {:?}\n", sink.endpoint());
     let mut coordinator = Node::start_with("coordinator", &telemetry).await;
@@ -45,8 +45,10 @@ async fn publish_through_gateway_forms_one_trace_that_delivery_links_to() {
     let expected = format!("00-{trace_id}-{}-01", hex(&producer.span.span_id));
     assert_eq!(traceparent, Some(&*expected), "{delivered}");
 
-    let delivery = trace(&pull_trace_id);
-    let receive = one(&delivery, "quartet-broker receive orders");
+    assert_eq!(pull_trace_id, trace_id);
+    let receive = one(&spans, "quartet-broker receive orders");
+    assert!(receive.is_child_of(&producer), "{receive:?}");
+    assert!(!titles(&spans).iter().any(|title| title.ends_with("/pull")), "{:?}", titles(&spans));
     assert!(
         receive.span.links.iter().any(|link| link.span_id == producer.span.span_id),
         "the delivery does not link to the publish: {:?}",

@@ -76,7 +76,7 @@ fn has_failed(exported: &ExportedSpan) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compact_send_through_gateway_has_one_span_per_service_to_which_delivery_links() {
+async fn compact_send_through_gateway_has_one_span_per_service_and_one_for_delivery() {
     let sink = Sink::start().await;
     let broker = Node::start_with("broker", &telemetry(&sink, "compact")).await;
     let gateway = start_gateway(&broker, &telemetry(&sink, "compact")).await;
@@ -93,6 +93,7 @@ async fn compact_send_through_gateway_has_one_span_per_service_to_which_delivery
     let expected = [
         "quartet-gateway POST /broker/v1/queues/{queue}/messages",
         "quartet-broker POST /v1/queues/{queue}/messages",
+        "quartet-broker receive jobs",
     ];
     assert_eq!(titles(&spans), expected);
     assert_eq!(steps(&spans[0]), ["POST /v1/queues/{queue}/messages"]);
@@ -103,7 +104,9 @@ async fn compact_send_through_gateway_has_one_span_per_service_to_which_delivery
 
     let traceparent = format!("00-{send_trace}-{}-01", hex(&send.span.span_id));
     assert_eq!(delivered["messages"][0]["attributes"]["traceparent"], traceparent);
-    let [receive] = &trace(&sink, &receive_trace)[..] else { panic!("not one span") };
+    let receive = &spans[2];
+    assert_eq!(receive_trace, send_trace);
+    assert!(receive.is_child_of(send));
     assert_eq!(receive.span.links[0].span_id, send.span.span_id);
 }
 

@@ -49,11 +49,12 @@ pub(crate) fn publish(client: &Client, message: &Publish) -> ActiveSpan {
     if !span.is_recorded() {
         return span.start();
     }
-    let exchange = match message.method.exchange.as_str() {
-        "" => DEFAULT_EXCHANGE,
-        exchange => exchange,
+    // The default exchange passes a message to the queue that its routing key names.
+    let (exchange, subject) = match message.method.exchange.as_str() {
+        "" => (DEFAULT_EXCHANGE, queue_subject(client, message.method.routing_key.as_str())),
+        exchange => (exchange, exchange),
     };
-    span = describe(span, client, "publish")
+    span = describe(span.subject(subject), client, "publish")
         .attr("messaging.operation.type", Value::constant("send"))
         .attr(DESTINATION, exchange)
         .attr("messaging.message.body.size", message.body.len());
@@ -62,6 +63,16 @@ pub(crate) fn publish(client: &Client, message: &Publish) -> ActiveSpan {
         span = span.attr("messaging.rabbitmq.destination.routing_key", routing_key);
     }
     span.start()
+}
+
+/// Returns the word for a queue in the name of a span. Any other routing key stays out of the name.
+fn queue_subject<'a>(client: &Client, routing_key: &'a str) -> &'a str {
+    let queue = [client.virtual_host.namespace(), routing_key].concat();
+    if client.broker().node.directory().queues.contains_key(queue.as_str()) {
+        broker_core::trace::span_subject(routing_key)
+    } else {
+        DEFAULT_EXCHANGE
+    }
 }
 
 /// Runs `work` with `span` as the parent of its spans.

@@ -25,6 +25,7 @@ use crate::error::{AdminError, LogError, NotFound};
 use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
+use crate::trace::MessageTracer;
 
 /// Maximum time to wait for this broker to apply a catalog revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,6 +59,7 @@ pub struct Node {
     pub(crate) time: Time,
     pub tasks: TaskTracker,
     pub(crate) jobs: Jobs,
+    pub tracer: MessageTracer,
     /// The stall state, on which client streams and long polls end.
     pub progress: Progress,
     /// Cancelled when the graceful shutdown starts.

@@ -20,7 +20,6 @@ use api::auth::Role;
 use api::broker::{CORRELATION_ID, REPLY_QUEUE, REPLY_SECONDS, REPLY_TO};
 use api::problem::Code;
 use chassis::Caller;
-use chassis::config::Correlation;
 use chassis::problem::Problem;
 use futures_util::future::BoxFuture;
 use messaging::ack::AckId;
@@ -50,7 +49,7 @@ use crate::route::served_by::ServedBy;
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, Router, RunsOn, wire};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
-use crate::trace::{self, Destination};
+use crate::trace::{self, Destination, PendingReceive};
 
 /// The attribute of a reply in the shared reply queue that has the [`body_digest`] of its request.
 const REQUEST_DIGEST: &str = "quartet.request-digest";
@@ -121,7 +120,6 @@ pub struct RequestReply {
     catalog: Arc<CatalogAdmin>,
     queues: Queues,
     direct_replies: DirectReplies,
-    correlation: Correlation,
 }
 
 /// The treatment of a reply after the caller has received it.
@@ -138,16 +136,8 @@ impl RequestReply {
         catalog: Arc<CatalogAdmin>,
         queues: Queues,
         direct_replies: DirectReplies,
-        correlation: Correlation,
     ) -> Self {
-        Self {
-            node: router.node.clone(),
-            router: router.clone(),
-            catalog,
-            queues,
-            direct_replies,
-            correlation,
-        }
+        Self { node: router.node.clone(), router: router.clone(), catalog, queues, direct_replies }
     }
 
     /// Sends a request to `queue` and waits for its reply.
@@ -253,15 +243,12 @@ impl RequestReply {
             let request = self.router.run(&queue, AwaitReply { correlation_id, retain, wait_ms });
             async { Ok(request.await?.into_iter().collect()) }
         };
-        let from = Destination::named(&queue.name);
-        let mut span = trace::receive(from);
-        let replies: Result<Vec<StoredMessage>, _> = span
-            .instrument(long_poll::poll_remote(&self.node, &queue.route.deleted, wait_limit, poll))
-            .await;
-        if let Ok(replies) = &replies {
-            let envelopes = replies.iter().map(|reply| &reply.record.envelope);
-            trace::received(&mut span, self.correlation, from, envelopes);
-        }
+        let receive = PendingReceive::start(&self.node.tracer, Destination::named(&queue.name));
+        let replies: Result<Vec<StoredMessage>, _> =
+            long_poll::poll_remote(&self.node, &queue.route.deleted, wait_limit, poll).await;
+        // The wait for a reply is the work of the call, so its span stays in the call's trace.
+        let reply = replies.as_ref().ok().and_then(|replies| replies.last());
+        let mut span = receive.link(reply.map(|reply| &reply.record.envelope).as_slice());
         // A correlation ID may be the client's idempotency key.
         if let Some(span) = span.recorded()
             && telemetry::trace::records_keys()

@@ -9,7 +9,6 @@ use broker_core::config::Settings;
 use chassis::Context;
 use chassis::auth::TokenVerifier;
 use chassis::budget::Budget;
-use chassis::config::Correlation;
 use chassis::rate_limit::RateLimits;
 use messaging::ids::Millis;
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, SECONDS};
@@ -42,7 +41,6 @@ pub(crate) struct Server {
     pub(crate) unserved: UnservedRequests,
     pub(crate) batch_sizes: BatchSizes,
     pub(crate) rebalances: Arc<Rebalances>,
-    pub(crate) correlation: Correlation,
 }
 
 impl Server {
@@ -80,7 +78,6 @@ impl Server {
             unserved: UnservedRequests::register(metrics),
             batch_sizes: BatchSizes::register(metrics),
             rebalances: Rebalances::register(metrics),
-            correlation: context.config.base.telemetry.messaging.correlation,
         }
     }
 }

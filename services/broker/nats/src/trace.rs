@@ -42,7 +42,7 @@ pub(crate) fn publish(
     if !span.is_recorded() {
         return None;
     }
-    let span = describe(span, endpoints, "publish")
+    let span = describe(live::name_span(span, message.subject), endpoints, "publish")
         .attr("messaging.client.id", client_name)
         .attr("messaging.operation.type", Value::constant("send"))
         .attr("messaging.message.body.size", message.payload.len());

@@ -1,5 +1,7 @@
 //! Spans of a publish and its delivery.
 
+use std::sync::Mutex;
+
 use broker::Config;
 use chassis::config::Correlation;
 use reqwest::Method;
@@ -92,8 +94,37 @@ async fn parent_correlation_adds_delivery_to_publish_trace() {
     let producer = span_named(&spans, "publish t");
     let joined = span_named(&spans, "receive t");
     assert_eq!(joined.parent, Some(producer.context.span_id));
-    let pulled = recorder.trace(pull);
-    assert_eq!(joined.links, [span_named(&pulled, "receive t").context]);
+    assert_eq!(joined.links, [producer.context]);
+    assert_eq!(pull, publish);
+    assert_eq!(spans.iter().filter(|span| span.name == "receive t").count(), 1);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn sse_subscribers_share_one_delivery_span_in_publish_trace() {
+    let recorder = record();
+    let broker = Broker::start().await;
+    broker.put("/v1/topics/t", json!({ "partitions": 1 })).await;
+    let subscribe = || {
+        broker
+            .request(Method::GET, "/v1/topics/t/messages")
+            .header("accept", "text/event-stream")
+            .send()
+    };
+    let _streams = [subscribe().await.unwrap(), subscribe().await.unwrap()];
+    // The subscribers read a message from the log if it precedes the start of the partition's tail.
+    let published = Mutex::new(Vec::new());
+    let spans = eventually("a message passes the tail", async || {
+        let response = broker.post_raw("/v1/topics/t/messages", &[], "x").await;
+        let mut published = published.lock().unwrap();
+        published.push(trace_of(&response));
+        let mut traces = published.iter().map(|trace| recorder.trace(*trace));
+        traces.rfind(|spans| spans.iter().any(|span| span.name == "deliver t"))
+    })
+    .await;
+    let delivery = span_named(&spans, "deliver t");
+    assert_eq!(delivery.parent, Some(span_named(&spans, "publish t").context.span_id));
+    assert_eq!(delivery.attributes["quartet.subscribers"], "2");
     broker.stop().await;
 }
 

@@ -72,7 +72,7 @@ fn change_all(key: &str, value: &mut Value) {
         ("listen" | "peer_listen", _) => json!(format!("192.0.2.1:{}", key.len())),
         ("additional_certificates", _) => json!([{ "certificate_file": "a", "key_file": "b" }]),
         ("format", _) => json!("json"),
-        ("correlation", _) => json!("parent"),
+        ("correlation", _) => json!("link"),
         (_, Value::Bool(flag)) => json!(!*flag),
         (_, Value::Number(number)) => {
             number.as_u64().map_or(json!(0.125), |integer| json!(integer + 1))

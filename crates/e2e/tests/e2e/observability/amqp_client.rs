@@ -50,26 +50,53 @@ impl AmqpClient {
 
     /// Publishes through the default exchange, and returns the confirm.
     pub(super) async fn publish(&mut self, queue: &str, body: &str) -> Method {
-        self.send(BasicPublish { routing_key: queue.into(), ..BasicPublish::default() }).await;
+        let method = BasicPublish { routing_key: queue.into(), ..BasicPublish::default() };
+        self.publish_with(method, &Properties::default(), body).await
+    }
+
+    /// Publishes a message with properties, and returns the confirm.
+    pub(super) async fn publish_with(
+        &mut self,
+        method: BasicPublish,
+        properties: &Properties,
+        body: &str,
+    ) -> Method {
+        self.send(method).await;
         let mut content = Vec::new();
-        put_content(self.channel, &Properties::default(), body.as_bytes(), FRAME_MAX, &mut content);
+        put_content(self.channel, properties, body.as_bytes(), FRAME_MAX, &mut content);
         self.stream.write_all(&content).await.unwrap();
         self.receive().await
     }
 
-    async fn send(&mut self, method: impl Into<Method>) {
+    pub(super) async fn send(&mut self, method: impl Into<Method>) {
         let mut frame = Vec::new();
         method.into().encode(self.channel, &mut frame);
         self.stream.write_all(&frame).await.unwrap();
     }
 
+    /// Returns the header `traceparent` of the next message.
+    pub(super) async fn next_traceparent(&mut self) -> String {
+        loop {
+            if let Payload::Header(content) = self.next_frame().await {
+                let header = content.properties.headers.unwrap().get("traceparent").unwrap();
+                return header.as_str().unwrap().to_owned();
+            }
+        }
+    }
+
     /// Returns the next method, and skips all other frames.
     async fn receive(&mut self) -> Method {
         loop {
-            while let Some(frame) = Frame::take(&mut self.input, FRAME_MAX).unwrap() {
-                if let Payload::Method(method) = frame.payload {
-                    return method;
-                }
+            if let Payload::Method(method) = self.next_frame().await {
+                return method;
+            }
+        }
+    }
+
+    async fn next_frame(&mut self) -> Payload {
+        loop {
+            if let Some(frame) = Frame::take(&mut self.input, FRAME_MAX).unwrap() {
+                return frame.payload;
             }
             let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.input)).await;
             assert_ne!(read.unwrap().unwrap(), 0, "the broker has closed the connection");

@@ -3,9 +3,14 @@
 use bytes::Bytes;
 use kafka::batch::{BatchWriter, Record};
 use kafka::protocol::apis::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use kafka::protocol::apis::find_coordinator::FindCoordinatorRequest;
 use kafka::protocol::apis::metadata::MetadataRequest;
+use kafka::protocol::apis::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use kafka::protocol::apis::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use kafka::protocol::{ApiKey, Request, Response, ResponseCode};
+use kafka::stored_batch::StoredBatch;
 use serde_json::json;
 use testkit::{TIMEOUT, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -36,6 +41,11 @@ impl KafkaClient {
             (partition.error_code == ResponseCode::NONE).then_some(client)
         })
         .await
+    }
+
+    /// Connects without waiting for a topic.
+    pub(super) async fn open(target: Target<'_>) -> Self {
+        Self { stream: TcpStream::connect(target.address).await.unwrap(), client_id: BUSY }
     }
 
     /// Returns `None` if the broker closes the connection.
@@ -76,10 +86,32 @@ impl KafkaClient {
         self.call(ProduceRequest::default().acks(-1).topic_data(vec![topic])).await;
     }
 
-    /// Fetches from `orders` without waiting.
-    pub(super) async fn fetch(&mut self, offset: i64) {
+    /// Commits an offset of `orders` outside any generation. Returns false if the broker rejects it.
+    pub(super) async fn commit(&mut self, group: &str, offset: i64) -> bool {
+        self.call(FindCoordinatorRequest::default().key(group.to_owned())).await;
+        let partitions = vec![OffsetCommitRequestPartition::default().committed_offset(offset)];
+        let topic =
+            OffsetCommitRequestTopic::default().name("orders".into()).partitions(partitions);
+        let commit = OffsetCommitRequest::default()
+            .group_id(group.to_owned())
+            .generation_id_or_member_epoch(-1)
+            .topics(vec![topic]);
+        let Response::OffsetCommit(committed) = self.call(commit).await else { return false };
+        committed.topics[0].partitions[0].error_code == ResponseCode::NONE
+    }
+
+    /// Fetches from `orders` without waiting. Returns the headers `traceparent` of the first batch.
+    pub(super) async fn fetch(&mut self, offset: i64) -> Vec<String> {
         let partition = FetchPartition::default().fetch_offset(offset).partition_max_bytes(1 << 20);
         let topic = FetchTopic::default().topic("orders".to_owned()).partitions(vec![partition]);
-        self.call(FetchRequest::default().topics(vec![topic])).await;
+        let response = self.call(FetchRequest::default().topics(vec![topic])).await;
+        let Response::Fetch(fetched) = response else { panic!("{response:?}") };
+        let records = fetched.responses[0].partitions[0].records.clone().unwrap_or_default();
+        let Ok(batch) = StoredBatch::new(&records.into_bytes()) else { return Vec::new() };
+        let batch = batch.expand(1 << 20).unwrap();
+        let headers = batch.records().flat_map(|record| record.unwrap().headers());
+        let values =
+            headers.filter(|(name, _)| *name == b"traceparent").filter_map(|(_, value)| value);
+        values.map(|value| String::from_utf8_lossy(value).into_owned()).collect()
     }
 }

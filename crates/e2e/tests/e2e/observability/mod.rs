@@ -5,9 +5,12 @@
 mod amqp_client;
 mod kafka_client;
 mod kafka_spans;
+mod message_trace;
 mod protocols;
 mod services;
+mod traced_brokers;
 mod traffic;
+mod warnings;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -31,7 +34,8 @@ const RECORDED_SERIES: [&str; 3] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_protocol_has_its_spans_and_metrics() {
-    let services = Services::start(PROTOCOLS, "").await;
+    // By default, the delivery of a single message has no server span of its own; see `message_trace`.
+    let services = Services::start(PROTOCOLS, "telemetry.messaging.correlation = 'link'").await;
     for protocol in PROTOCOLS {
         (protocol.traffic)(services.target(protocol)).await;
     }
@@ -145,7 +149,7 @@ fn every_protocol_is_in_manual() {
     for Protocol { name, title, .. } in PROTOCOLS {
         let is_entry = |line: &str| line.starts_with("##") && line.contains(title);
         assert!(troubleshooting.lines().any(is_entry), "troubleshooting.md lacks {title}");
-        for page in ["docs/operations/monitoring.md", "docs/operations/spans.md"] {
+        for page in ["docs/reference/alerts.md", "docs/reference/spans.md"] {
             assert!(read(page).contains(&format!("| `{name}` |")), "{page} lacks {name}");
         }
     }

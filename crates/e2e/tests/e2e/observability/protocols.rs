@@ -116,7 +116,7 @@ const AMQP: Protocol = Protocol {
     traffic: |target| Box::pin(traffic::amqp(target)),
     spans: &[
         ExpectedSpan {
-            name: "publish",
+            name: "publish tasks",
             error_type: None,
             attributes: &[
                 ("messaging.system", "rabbitmq"),
@@ -156,7 +156,7 @@ const NATS: Protocol = Protocol {
     traffic: |target| Box::pin(traffic::nats(target)),
     spans: &[
         ExpectedSpan {
-            name: "publish",
+            name: "publish prices.eu",
             error_type: None,
             attributes: &[
                 ("messaging.system", "nats"),

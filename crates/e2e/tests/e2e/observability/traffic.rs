@@ -111,7 +111,11 @@ pub(super) async fn nats(target: Target<'_>) {
 }
 
 /// Logs in, sends the commands, and returns the lines that arrive before the reply to a flush.
-async fn nats_conversation(target: Target<'_>, name: &str, commands: &str) -> Vec<String> {
+pub(super) async fn nats_conversation(
+    target: Target<'_>,
+    name: &str,
+    commands: &str,
+) -> Vec<String> {
     let options = json!({ "name": name, "verbose": false, "headers": true });
     let mut connection = BufReader::new(TcpStream::connect(target.address).await.unwrap());
     let input = format!("CONNECT {options}\r\n{commands}PING\r\n");

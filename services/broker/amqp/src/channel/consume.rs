@@ -225,7 +225,10 @@ impl Consumers {
         let client = Arc::clone(&self.client);
         let work = async move {
             let fetched = fetching.await.map_err(|error| client.message_exception(error))?;
-            if fetched.is_none() {
+            // The trace of a message has the span of its delivery.
+            let tracer = &client.broker().node.tracer;
+            let envelope = fetched.as_ref().map(|fetched| &fetched.delivery.job.record.envelope);
+            if envelope.is_none_or(|envelope| tracer.previous_hop(envelope).is_some()) {
                 telemetry::trace::mark_idle();
             }
             Ok(Completion::Fetched(Box::new(Fetch { queue, no_ack, fetched })))

@@ -30,7 +30,6 @@ use std::time::Duration;
 
 use api::problem::Code;
 use chassis::budget::Budget;
-use chassis::config::Correlation;
 use chassis::problem::Problem;
 use consensus::{GroupId, NodeId};
 use futures_util::future::BoxFuture;
@@ -187,7 +186,6 @@ pub struct Consumers(Arc<Shared>);
 
 struct Shared {
     router: Arc<Router>,
-    correlation: Correlation,
     budget: Budget,
     /// Distinguishes this process from earlier runs of the same broker.
     run: u64,
@@ -199,10 +197,9 @@ struct Shared {
 }
 
 impl Consumers {
-    pub(crate) fn new(router: &Arc<Router>, correlation: Correlation, budget: Budget) -> Self {
+    pub(crate) fn new(router: &Arc<Router>, budget: Budget) -> Self {
         Self(Arc::new(Shared {
             router: router.clone(),
-            correlation,
             budget,
             run: rand::random(),
             sequence: AtomicU64::new(0),

@@ -1,24 +1,26 @@
-//! Links the span of an ack, nack or extend to the creation contexts of its messages.
+//! Finds the parent and the links for the span of an ack, nack, extend or commit.
 //!
 //! An ack ID has no room for a trace context, so the broker reads the messages from its replica of the
-//! log. It does so only for a recorded span, and concurrently with the settlement. A broker without a
-//! replica adds no links; the leader then adds them to its span of the peer call.
+//! log. It does so only for a recorded span, and for a batch concurrently with the settlement. A broker
+//! without a replica adds no links; the leader then adds them to its span of the peer call.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::operation_span::OperationSpan;
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use messaging::ack::AckId;
 use messaging::ids::MessageId;
-use telemetry::trace::{MAX_LINKS, TraceContext};
+use telemetry::trace::{MAX_LINKS, TraceContext, WithContext as _};
 
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::encoding::message::creation_context;
 use crate::node::Node;
-use crate::route::LinkLookup;
+use crate::route::{LinkLookup, Router};
 use crate::storage::log::{self, Locations, MAX_RESPONSE_BYTES, Selection, count_fitting};
 use crate::storage::state_machine::QueueMachine;
+use crate::topics::read::ReadPage;
+use crate::trace::{DeliveryKey, Hop, MessageTracer};
 
 /// Maximum time to read the messages. After that the span has no links.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -67,6 +69,36 @@ pub(crate) fn in_partition(partition: &PartitionHandle, ids: &[AckId]) -> Option
         }
         Ok(records)
     }))
+}
+
+/// Returns the parent for the span that settles only the delivery `id`: the span of that delivery, or
+/// else the hop in the message that `lookup` reads.
+pub(crate) fn previous_hop(
+    tracer: &MessageTracer,
+    id: &AckId,
+    lookup: Option<LinkLookup>,
+) -> BoxFuture<'static, Option<Hop>> {
+    let delivery = tracer.recall(DeliveryKey::of(id));
+    Box::pin(async move {
+        if delivery.is_some() {
+            return delivery;
+        }
+        // A lookup that has failed or timed out only costs the span its parent.
+        let Ok(Ok(records)) = tokio::time::timeout(TIMEOUT, lookup?).await else { return None };
+        Hop::of(&records.first()?.envelope.attributes)
+    })
+}
+
+/// Returns the hop in the message at `offset`, which any replica reads.
+pub(crate) async fn hop_at(
+    router: &Arc<Router>,
+    partition: &Arc<PartitionHandle>,
+    offset: u64,
+) -> Option<Hop> {
+    let read = router.run(partition, ReadPage { from: offset, max: 1 }).untraced();
+    let Ok(Ok(page)) = tokio::time::timeout(TIMEOUT, read).await else { return None };
+    let message = page.messages.first().filter(|message| message.offset == offset)?;
+    Hop::of(&message.record.envelope.attributes)
 }
 
 /// The distinct message IDs or offsets that get a link, in ascending order.

@@ -92,7 +92,7 @@ pub struct Creator {
 
 impl Creator {
     /// The longest `tracestate` that is stored with each message.
-    const MAX_TRACESTATE_BYTES: usize = 512;
+    pub(crate) const MAX_TRACESTATE_BYTES: usize = 512;
 
     /// The context of the publish span, with the trace flags and `tracestate` of the request.
     pub(crate) fn of(span: &OperationSpan) -> Self {

@@ -97,13 +97,18 @@ impl Shared {
     fn accept(&self, route: Route, mut job: NewJob) -> (Ticket, Confirmation) {
         let key = route.keys.first().map_or("", String::as_str);
         let mut span = match &route.via {
-            Via::Exchange(exchange) => trace::publish_routed(exchange, key, &job.message),
-            Via::Default { namespace } => trace::publish_by_name(namespace, key, &job.message),
+            Via::Exchange(exchange) => trace::route(exchange, key, &job.message),
+            Via::Default { namespace } => trace::route_by_name(namespace, key, &job.message),
         };
         let outgoing = send::take_options(&mut job);
         // Without a recorded span, the consumer gets exactly the headers that were published.
         let (envelope, body) = if span.recorded().is_some() {
-            job.message.envelope(&Creator::of(&span))
+            let creator = Creator::of(&span);
+            let (mut envelope, body) = job.message.envelope(&creator);
+            if self.exchanges.node.tracer.joins_messages() {
+                trace::advance(&mut envelope, creator.traceparent);
+            }
+            (envelope, body)
         } else {
             let NewMessage { key, content_type, attributes, body } = job.message;
             (Envelope { key, content_type, attributes, dead_letter: None }, body)

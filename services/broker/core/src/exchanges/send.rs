@@ -164,7 +164,8 @@ impl Exchanges {
         idempotency_key: Option<String>,
     ) -> BoxFuture<'_, Result<Creator, MessageError>> {
         Box::pin(async move {
-            let span = trace::publish(&batch.exchange, batch.jobs.iter().map(|job| &job.message));
+            let messages = batch.jobs.iter().map(|job| &job.message);
+            let span = trace::publish(&self.node.tracer, &batch.exchange, messages);
             // All copies of a message have the same creation context.
             let creator = Creator::of(&span);
             for job in &mut batch.jobs {

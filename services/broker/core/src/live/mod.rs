@@ -50,3 +50,4 @@ pub use self::sink::{Delivery, HIGH_WATER_BYTES, Sink};
 pub(crate) use self::sink::{Interest, Link};
 pub use self::subscription::Subscription;
 pub use crate::config::LiveSettings;
+pub use spans::name_span;

@@ -23,7 +23,7 @@ impl Hub {
     ) -> Result<bool, PublishError> {
         let span = spans::call("publish", &message);
         let client = self.client(caller.clone());
-        let result = self.publish_once(&client, caller, message, &span).await;
+        let result = span.instrument(self.publish_once(&client, caller, message, &span)).await;
         spans::finish_publish(span, &result);
         result
     }
@@ -44,7 +44,7 @@ impl Hub {
             let mut replies = client.subscribe_queue(inbox.as_bytes(), None)?;
             replies.limit(1);
             let request = Message { reply: inbox.as_bytes(), ..message };
-            if !self.publish_once(&client, caller, request, &span).await? {
+            if !span.instrument(self.publish_once(&client, caller, request, &span)).await? {
                 return Err(RequestError::NoResponders);
             }
             replies.recv().await.map_err(|_| RequestError::ReplyDropped)

@@ -1,7 +1,7 @@
 //! The spans of live messages.
 //!
-//! A message on a connection has spans only if its `traceparent` header is sampled, because a span
-//! costs more than a delivery. No span has the subject in its name, and none records an inbox.
+//! A span costs more than a delivery, so a message on a connection has spans only if its `traceparent`
+//! header is sampled, or if it has none and is captured. No span records an inbox.
 
 use api::headers::TRACESTATE;
 use chassis::operation_span::OperationSpan;
@@ -10,6 +10,33 @@ use telemetry::trace::{self, ActiveSpan, BAGGAGE, Span, TraceContext, Value};
 
 use super::headers::{self, Builder, TRACEPARENT};
 use super::{Message, PublishError, RequestError};
+use crate::trace::Hop;
+
+/// The length from which a token with a digit is taken for an ID.
+const MIN_ID_BYTES: usize = 8;
+/// Maximum length of a subject in the name of a span.
+const MAX_NAMED_BYTES: usize = 128;
+
+/// Appends `subject` to the name of a span, unless it is an inbox.
+pub fn name_span(span: Span, subject: &[u8]) -> Span {
+    if !span.is_recorded() || is_inbox(subject) {
+        return span;
+    }
+    span.subject(&without_ids(&String::from_utf8_lossy(
+        &subject[..subject.len().min(MAX_NAMED_BYTES)],
+    )))
+}
+
+/// Replaces the tokens that look like IDs with `*`, so that the names of spans stay a small set.
+fn without_ids(subject: &str) -> String {
+    let is_id = |token: &str| {
+        let digits = token.bytes().filter(u8::is_ascii_digit).count();
+        digits > 0 && (digits == token.len() || token.len() >= MIN_ID_BYTES)
+    };
+    let tokens: Vec<_> =
+        subject.split('.').map(|token| if is_id(token) { "*" } else { token }).collect();
+    tokens.join(".")
+}
 
 fn describe(
     span: Span,
@@ -17,7 +44,7 @@ fn describe(
     kind: &'static str,
     message: &Message<'_>,
 ) -> Span {
-    let span = span
+    let span = name_span(span, message.subject)
         .attr("messaging.system", Value::constant("quartet"))
         .attr("messaging.operation.name", Value::constant(operation))
         .attr("messaging.operation.type", Value::constant(kind))
@@ -37,6 +64,24 @@ pub(super) fn child_of_sampled(name: &'static str, message: &Message<'_>) -> Opt
     }
     let tracestate = headers::get(message.headers, TRACESTATE);
     Some(Span::internal(name).remote_parent(traceparent, tracestate)).filter(Span::is_recorded)
+}
+
+/// Returns the parent of the spans that capture a message, unless its context is not sampled. A message
+/// without a context starts a trace here.
+pub(super) fn publish_hop(message: &Message<'_>) -> Option<Hop> {
+    let Some(traceparent) = headers::get(message.headers, TRACEPARENT) else {
+        let mut span = Span::producer("publish");
+        if span.is_recorded() {
+            span = describe(span, "publish", "send", message);
+        }
+        return Some(Hop::first(&span.start()));
+    };
+    let tracestate = headers::get(message.headers, TRACESTATE);
+    let hop = Hop::new(traceparent, tracestate).filter(|hop| hop.link().sampled)?;
+    match trace::traceparent().filter(|_| trace::is_recorded() && hop.is_in_current_trace()) {
+        Some(publish) => Some(hop.followed_by(publish)),
+        None => Some(hop),
+    }
 }
 
 /// Starts the span of delivering another broker's message, if its creation context is sampled.
@@ -88,5 +133,17 @@ pub(super) fn finish_request<T>(span: OperationSpan, result: &Result<T, RequestE
     match result {
         Ok(_) => span.succeed(),
         Err(error) => span.fail(error.code(), error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn span_name_omits_ids_of_subject() {
+        assert_eq!(without_ids("orders.v1.eu-1.new"), "orders.v1.eu-1.new");
+        assert_eq!(without_ids("orders.42.paid"), "orders.*.paid");
+        assert_eq!(without_ids("users.0b0e7a52-6f0c-4d5e.notifications"), "users.*.notifications");
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use messaging::dispatch::NotLeading;
 use messaging::frame::{Envelope, Record};
-use messaging::ids::{Millis, SubscriptionId};
+use messaging::ids::{Millis, Name, SubscriptionId};
 use messaging::queue::Outgoing;
 use messaging::routing::{Destination, Forward, MAX_ROUTING_KEY_BYTES};
 use messaging::subscription::SettleReason;
@@ -31,7 +31,7 @@ use crate::storage::log::{Locations, PartitionMessage};
 use crate::storage::partition_waiters::Audience;
 use crate::storage::state_machine::PartitionMachine;
 use crate::subscriptions::pull;
-use crate::trace;
+use crate::trace::{self, MessageTracer};
 
 /// The attribute with the topics from which a message was forwarded, separated by commas.
 const FORWARDED_FROM: &str = "quartet-forwarded-from";
@@ -182,10 +182,14 @@ impl MoveSource for Forwarder {
         Ok(())
     }
 
-    fn span(&self, envelopes: Vec<&Envelope>) -> Span {
+    fn span(&self, tracer: &MessageTracer, envelopes: &[&Envelope]) -> Span {
         let LedSubscription { ctx, name, .. } = &self.subscription;
         let from = trace::Destination::subscription(&ctx.handle.topic, name);
-        trace::forward(from, &self.forward.exchange, envelopes.into_iter())
+        trace::forward(tracer, from, &self.forward.exchange, envelopes)
+    }
+
+    fn forward_exchange(&self) -> Option<&Name> {
+        Some(&self.forward.exchange)
     }
 
     async fn changed(&self) {

@@ -11,6 +11,7 @@ use consensus::GroupId;
 use futures_util::future::join_all;
 use messaging::ids::Name;
 use messaging::queue::CyclicSend;
+use telemetry::trace::WithContext as _;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -21,6 +22,7 @@ use super::source::{MAX_BATCH, MoveOutcome, MoveSource, RoutedBatch, Routing};
 use crate::error::MessageError;
 use crate::exchanges::Exchanges;
 use crate::storage::log::record_bytes;
+use crate::trace;
 
 /// The size of the stores in flight at which a mover reads no further messages.
 const MAX_STORING_BYTES: u64 = 32 << 20;
@@ -255,17 +257,43 @@ impl Mover {
         }
         let started = stores.iter().map(|store| store.sink.group()).collect();
         if !stores.is_empty() {
-            let envelopes = messages.values().map(|message| &message.record.envelope);
-            let describe = || self.source.span(envelopes.collect());
-            // A destination is retried indefinitely, so only the first failed attempt starts a trace.
-            let span = if is_retry {
-                OperationSpan::child(describe)
-            } else {
-                OperationSpan::start(describe())
-            };
-            self.spawn_stores(stores, span);
+            // A destination is retried indefinitely, so only the first failed attempt has spans.
+            let spans =
+                if is_retry { Vec::new() } else { self.start_spans(&messages, &mut stores) };
+            self.spawn_stores(stores, spans);
         }
         Ok(started)
+    }
+
+    /// Starts the spans of a move, outermost first. The copies of a single message continue its trace
+    /// below them.
+    fn start_spans(
+        &self,
+        messages: &BTreeMap<u64, Arc<MovedMessage>>,
+        stores: &mut [Store],
+    ) -> Vec<OperationSpan> {
+        let tracer = &self.exchanges.node.tracer;
+        let envelopes: Vec<_> = messages.values().map(|message| &message.record.envelope).collect();
+        let mut span = OperationSpan::start(self.source.span(tracer, &envelopes));
+        let is_hop = messages.len() == 1 && tracer.joins_messages() && span.recorded().is_some();
+        let Some(message) = messages.values().next().filter(|_| is_hop) else { return vec![span] };
+
+        let mut copy = MovedMessage::clone(message);
+        let envelope = &mut copy.record.envelope;
+        trace::advance_to(envelope, &mut span);
+        let mut spans = vec![span];
+        if let Some(exchange) = self.source.forward_exchange()
+            && let Some(forward) = tracer.previous_hop(envelope)
+        {
+            let mut span = trace::publish_forwarded(exchange, &forward);
+            trace::advance_to(envelope, &mut span);
+            spans.push(span);
+        }
+        let copy = Arc::new(copy);
+        for store in stores {
+            store.messages.fill(copy.clone());
+        }
+        spans
     }
 
     fn assign(&mut self, requested: &[u64], mut routed: RoutedBatch) -> ReadBatch {
@@ -292,8 +320,8 @@ impl Mover {
         batch
     }
 
-    /// Executes stores in one span, and reports each as soon as it ends.
-    fn spawn_stores(&self, stores: Vec<Store>, span: OperationSpan) {
+    /// Executes stores in the last of `spans`, and reports each as soon as it ends.
+    fn spawn_stores(&self, stores: Vec<Store>, spans: Vec<OperationSpan>) {
         let execute = |Store { sink, ids, messages, cyclic }| {
             let exchanges = self.exchanges.clone();
             let from = self.from.clone();
@@ -309,9 +337,16 @@ impl Mover {
         };
         let all = join_all(stores.into_iter().map(execute));
         self.exchanges.node.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
-            match span.instrument(all).await.into_iter().flatten().next() {
-                Some((code, reason)) => span.fail(code, reason),
-                None => span.succeed(),
+            let all = match spans.last() {
+                Some(span) => span.instrument(all),
+                None => all.with_current_context(),
+            };
+            let failure = all.await.into_iter().flatten().next();
+            for span in spans.into_iter().rev() {
+                match &failure {
+                    Some((code, reason)) => span.fail(*code, reason),
+                    None => span.succeed(),
+                }
             }
         }));
     }

@@ -26,7 +26,7 @@ use crate::queues::{lifetime, outbox};
 use crate::route::{OnFullDisk, OpContext};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
-use crate::trace;
+use crate::trace::{self, MessageTracer};
 
 /// A read ends with the message that reaches this size.
 const MAX_READ_BYTES: u64 = 4 << 20;
@@ -267,8 +267,8 @@ impl MoveSource for QueueDeadLetters {
         Ok(())
     }
 
-    fn span(&self, envelopes: Vec<&Envelope>) -> Span {
-        trace::dead_letter(&self.source, &self.target, envelopes.into_iter())
+    fn span(&self, tracer: &MessageTracer, envelopes: &[&Envelope]) -> Span {
+        trace::dead_letter(tracer, &self.source, &self.target, envelopes)
     }
 
     async fn record_blocked(

@@ -5,11 +5,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use consensus::GroupId;
 use messaging::frame::Envelope;
+use messaging::ids::Name;
 use messaging::queue::CyclicSend;
 use telemetry::trace::Span;
 
 use super::sink::{MovedMessage, Sink};
 use crate::error::MessageError;
+use crate::trace::MessageTracer;
 
 /// Maximum number of messages in one call of a [`MoveSource`].
 pub(super) const MAX_BATCH: usize = 1_024;
@@ -79,7 +81,12 @@ pub(super) trait MoveSource: Send + Sync {
     async fn remove(&self, ids: Vec<u64>, outcome: MoveOutcome) -> Result<(), MessageError>;
 
     /// Describes the move of a batch that was just routed.
-    fn span(&self, envelopes: Vec<&Envelope>) -> Span;
+    fn span(&self, tracer: &MessageTracer, envelopes: &[&Envelope]) -> Span;
+
+    /// Returns the exchange to which the source forwards, which is a hop of its own in a trace.
+    fn forward_exchange(&self) -> Option<&Name> {
+        None
+    }
 
     /// Resolves when [`Self::claim`] may have messages, for a source whose owner does not wake the mover.
     async fn changed(&self) {

@@ -18,7 +18,7 @@ use crate::error::MessageError;
 use crate::exchanges::Exchanges;
 use crate::route::OpContext;
 use crate::storage::state_machine::PartitionMachine;
-use crate::trace;
+use crate::trace::{self, MessageTracer};
 
 pub(crate) struct SubscriptionDeadLetters {
     subscription: LedSubscription,
@@ -116,7 +116,7 @@ impl MoveSource for SubscriptionDeadLetters {
         Ok(())
     }
 
-    fn span(&self, envelopes: Vec<&Envelope>) -> Span {
-        trace::dead_letter(&self.source, &self.target, envelopes.into_iter())
+    fn span(&self, tracer: &MessageTracer, envelopes: &[&Envelope]) -> Span {
+        trace::dead_letter(tracer, &self.source, &self.target, envelopes)
     }
 }

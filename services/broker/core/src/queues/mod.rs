@@ -12,7 +12,6 @@ pub(crate) mod stats;
 
 use std::sync::Arc;
 
-use chassis::config::Correlation;
 use futures_util::future::BoxFuture;
 use messaging::frame;
 use messaging::ids::{Name, RequestId};
@@ -26,23 +25,19 @@ use crate::route::served_by::RequestScope;
 use crate::route::{OnFullDisk, Router};
 use crate::storage_limits::StorageLimiter;
 
+pub use stats::QueueStats;
+
 /// The operations on the messages of queues.
 #[derive(Clone)]
 pub struct Queues {
     pub(crate) node: Arc<Node>,
     pub(crate) router: Arc<Router>,
-    /// The way in which a delivery's span refers to the trace of its publisher.
-    correlation: Correlation,
     pub(crate) storage_limiter: Arc<StorageLimiter>,
 }
 
 impl Queues {
-    pub(crate) fn new(
-        router: &Arc<Router>,
-        correlation: Correlation,
-        storage_limiter: Arc<StorageLimiter>,
-    ) -> Self {
-        Self { node: router.node.clone(), router: router.clone(), correlation, storage_limiter }
+    pub(crate) fn new(router: &Arc<Router>, storage_limiter: Arc<StorageLimiter>) -> Self {
+        Self { node: router.node.clone(), router: router.clone(), storage_limiter }
     }
 
     /// Removes every message of a queue, after its dead letters have had time to move.

@@ -17,7 +17,7 @@ use crate::error::{LogError, MessageError};
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
-use crate::trace::{self, Destination};
+use crate::trace::{Destination, PendingReceive};
 
 /// A message of a queue that is leased to a consumer.
 #[derive(Debug, Serialize, Deserialize)]
@@ -51,23 +51,23 @@ impl Queues {
         options: ReceiveOptions,
     ) -> Result<Vec<Job>, MessageError> {
         let queue = self.node.directory().queue(queue)?;
-        let from = Destination::named(&queue.name);
-        let mut span = trace::receive(from);
+        let span = PendingReceive::start(&self.node.tracer, Destination::named(&queue.name));
         let ReceiveOptions { max, ack_timeout_ms, wait_limit } = options;
         let receive = |wait_ms| self.router.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
         let poll = long_poll::poll_remote(&self.node, &queue.route.deleted, wait_limit, receive);
-        let mut received = span.instrument(poll).await;
+        let mut received = poll.await;
         if matches!(received, Err(MessageError::Log(..)))
             && let Err(deleted) = self.node.directory().queue(&queue.name)
         {
             // The queue was deleted during the wait, so a retry would not help.
             received = Err(deleted.into());
         }
-        if let Ok(jobs) = &received {
-            let envelopes = jobs.iter().map(|job: &Job| &job.record.envelope);
-            trace::received(&mut span, self.correlation, from, envelopes);
+        match &received {
+            Ok(jobs) => {
+                span.succeed(&mut jobs.iter().map(|job: &Job| (&job.ack_id, &job.record.envelope)));
+            }
+            Err(error) => span.fail(error),
         }
-        trace::finish(span, &received);
         received
     }
 }
@@ -94,7 +94,7 @@ impl Op for Receive {
         let limited = ctx.handle.options.rejects_at_limit().then(|| ctx.clone());
         let source = QueueSource { ctx, request: self, seen: GroupVersion::default() };
         let jobs = long_poll::poll_local(&router, &wait_queue, source, wait_limit).await?;
-        trace::found(jobs.len());
+        router.node.tracer.found(jobs.len());
         if let Some(ctx) = limited {
             let ids = jobs.iter().map(|job| job.ack_id).collect();
             Box::pin(wait_for_logged_leases(&ctx, ids)).await;

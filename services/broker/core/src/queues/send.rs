@@ -52,7 +52,8 @@ impl Queues {
         for job in &jobs {
             check_deliverable(&queue, job)?;
         }
-        let mut span = trace::publish(&queue.name, jobs.iter().map(|job| &job.message));
+        let mut span =
+            trace::publish(&self.node.tracer, &queue.name, jobs.iter().map(|job| &job.message));
         let creator = Creator::of(&span);
         let capacity = jobs.iter().map(|job| job.message.size_hint()).sum();
         let mut records = Records::with_capacity(capacity);

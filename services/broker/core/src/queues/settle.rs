@@ -7,6 +7,7 @@ use messaging::dispatch::{NotLeading, Verdict};
 use messaging::ids::{MessageId, Name};
 use messaging::queue::{self, QueueCommand, QueueReply};
 use serde::{Deserialize, Serialize};
+use telemetry::trace::is_recorded;
 
 use super::{Queues, outbox};
 use crate::delivery::settle::{
@@ -34,12 +35,23 @@ impl Queues {
         let queue = self.node.directory().queue(queue)?;
         let is_local = |id: &AckId| id.group == queue.route.id.0 && id.subscription == 0;
         let matching: Vec<(usize, AckId)> = selected(ids, is_local).collect();
-        let mut span = trace::settle(action.name(), Destination::named(&queue.name), ids.len());
+        let mut hop = None;
+        if self.node.tracer.joins_messages()
+            && let [Some(id)] = ids
+            && is_local(id)
+        {
+            let lookup = is_recorded().then(|| span_links::in_queue(&self.node, &queue, &[*id]));
+            hop = span_links::previous_hop(&self.node.tracer, id, lookup.flatten()).await;
+        }
+        let needs_links = hop.is_none();
+        let mut span =
+            trace::settle(action.name(), Destination::named(&queue.name), ids.len(), hop);
         let mut settled = Ok(Vec::new());
         if !matching.is_empty() {
             let op = SettleJobs { ids: only_ids(&matching), action: action.clone() };
             let mut lookups = Vec::new();
-            if span.recorded().is_some()
+            if needs_links
+                && span.recorded().is_some()
                 && let Some(lookup) = op.links(&self.node, &queue)
             {
                 lookups.push(lookup);

@@ -8,8 +8,6 @@ pub(crate) mod stats;
 
 use std::sync::Arc;
 
-use chassis::config::Correlation;
-
 use crate::node::Node;
 use crate::route::Router;
 
@@ -18,12 +16,10 @@ use crate::route::Router;
 pub struct Subscriptions {
     node: Arc<Node>,
     router: Arc<Router>,
-    /// The way in which a delivery's span refers to the trace of its publisher.
-    correlation: Correlation,
 }
 
 impl Subscriptions {
-    pub(crate) fn new(router: &Arc<Router>, correlation: Correlation) -> Self {
-        Self { node: router.node.clone(), router: router.clone(), correlation }
+    pub(crate) fn new(router: &Arc<Router>) -> Self {
+        Self { node: router.node.clone(), router: router.clone() }
     }
 }

@@ -35,7 +35,7 @@ use crate::storage::partition_waiters::Audience;
 use crate::storage::state_machine::PartitionMachine;
 use crate::topics::all_partitions::EMPTY_BEFORE_PROBE;
 use crate::topics::outage::Grace;
-use crate::trace::{self, Destination};
+use crate::trace::{Destination, PendingReceive};
 
 /// A message of a subscription that is leased to a consumer.
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl Subscriptions {
         let topic = self.node.directory().topic(topic)?;
         let subscription = topic.subscription(subscription)?;
         let from = Destination::subscription(&topic.name, &subscription.name);
-        let mut span = trace::receive(from);
+        let span = PendingReceive::start(&self.node.tracer, from);
         let source = SubscriptionSource {
             router: self.router.clone(),
             topic: topic.clone(),
@@ -75,18 +75,19 @@ impl Subscriptions {
             source,
             options.wait_limit,
         );
-        let mut pulled: Result<Vec<PulledMessage>, _> = span.instrument(wait).await;
+        let mut pulled: Result<Vec<PulledMessage>, _> = wait.await;
         if matches!(pulled, Err(MessageError::Log(..)))
             && let Err(deleted) = self.node.directory().topic(&topic.name)
         {
             // The topic was deleted during the wait, so a retry would not help.
             pulled = Err(deleted.into());
         }
-        if let Ok(messages) = &pulled {
-            let envelopes = messages.iter().map(|message| &message.record.envelope);
-            trace::received(&mut span, self.correlation, from, envelopes);
+        match &pulled {
+            Ok(messages) => span.succeed(
+                &mut messages.iter().map(|message| (&message.ack_id, &message.record.envelope)),
+            ),
+            Err(error) => span.fail(error),
         }
-        trace::finish(span, &pulled);
         pulled
     }
 }
@@ -238,7 +239,7 @@ impl Op for PullPartition {
         let Some(result) = (PartitionSource { ctx: &ctx, options: self }).pull().await? else {
             return Ok(None);
         };
-        trace::found(result.messages.len());
+        ctx.node().tracer.found(result.messages.len());
         let now = ctx.node().now_ms();
         let due_in_ms = result.next_due.map(|due| due.saturating_sub(now));
         Ok(Some(PullReply { messages: result.messages, due_in_ms, seen }))

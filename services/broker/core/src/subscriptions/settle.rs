@@ -9,6 +9,7 @@ use messaging::ids::{Name, SubscriptionId};
 use messaging::partition::{PartitionCommand, PartitionReply};
 use messaging::subscription::{self, Settle};
 use serde::{Deserialize, Serialize};
+use telemetry::trace::is_recorded;
 
 use super::Subscriptions;
 use crate::delivery::settle::{
@@ -39,8 +40,19 @@ impl Subscriptions {
         let id = subscription.entry.id;
         let action = &action;
         let destination = Destination::subscription(&topic.name, &subscription.name);
-        let mut span = trace::settle(action.name(), destination, ids.len());
-        let is_recorded = span.recorded().is_some();
+        let mut hop = None;
+        if self.node.tracer.joins_messages()
+            && let [Some(ack)] = ids
+            && ack.subscription == id.0
+            && let Some(partition) =
+                topic.partitions.iter().find(|partition| partition.route.id.0 == ack.group)
+        {
+            let lookup = is_recorded().then(|| span_links::in_partition(partition, &[*ack]));
+            hop = span_links::previous_hop(&self.node.tracer, ack, lookup.flatten()).await;
+        }
+        let needs_links = hop.is_none();
+        let mut span = trace::settle(action.name(), destination, ids.len(), hop);
+        let needs_links = needs_links && span.recorded().is_some();
         let mut lookups = Vec::new();
         let count = ids.len();
         let settles = topic.partitions.iter().filter_map(|partition| {
@@ -52,7 +64,7 @@ impl Subscriptions {
             }
             let ids = only_ids(&matching);
             let op = SettleMessages { subscription: id, ids, action: action.clone() };
-            if is_recorded && let Some(lookup) = op.links(&self.node, partition) {
+            if needs_links && let Some(lookup) = op.links(&self.node, partition) {
                 lookups.push(lookup);
             }
             Some(async move {

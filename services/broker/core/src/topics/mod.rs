@@ -22,13 +22,16 @@ pub mod wildcard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::BoxFuture;
 use messaging::partition::AppendBatch;
 
+use crate::delivery::span_links;
 use crate::directory::TopicHandle;
 use crate::error::MessageError;
 use crate::node::Node;
 use crate::route::Router;
 use crate::storage_limits::StorageLimiter;
+use crate::trace::Hop;
 use fanout::{Fanout, TopicSubscriber};
 use read::Reader;
 
@@ -53,6 +56,19 @@ impl Topics {
             storage_limiter,
             stores_batches: Arc::default(),
         }
+    }
+
+    /// Returns the position in its trace of the message at `offset`, if it exists and has one.
+    pub fn hop_at<'a>(
+        &'a self,
+        topic: &'a str,
+        partition: u32,
+        offset: u64,
+    ) -> BoxFuture<'a, Option<Hop>> {
+        Box::pin(async move {
+            let topic = self.node.directory().topics.get(topic)?.clone();
+            span_links::hop_at(&self.router, topic.partition(partition).ok()?, offset).await
+        })
     }
 
     /// Returns true once every broker can read stored batches. Until then, the broker stores and serves

@@ -91,7 +91,7 @@ impl Topics {
         batch: Batch,
     ) -> (Result<Receipt, MessageError>, ServedBy) {
         let start = self.node.clock.now();
-        let mut span = trace::publish(&topic.name, batch.messages.iter());
+        let mut span = trace::publish(&self.node.tracer, &topic.name, batch.messages.iter());
         let creator = Creator::of(&span);
         let mut served_by = ServedBy::None;
         let result = span.instrument(self.append(topic, batch, &creator, &mut served_by)).await;

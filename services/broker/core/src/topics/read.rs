@@ -388,7 +388,7 @@ impl Op for ReadPage {
                 if count <= max { Selection::Take } else { Selection::Stop }
             });
             let messages = batch.await?.reserve()?.messages;
-            crate::trace::found(messages.len());
+            ctx.node().tracer.found(messages.len());
             // An empty page means the end of the partition, so a page that was just removed is
             // retried.
             if !messages.is_empty() || locations.is_empty() {
@@ -550,7 +550,14 @@ impl Reader {
     /// end of the topic, so it is an error while a partition is down.
     pub async fn read(&mut self, wait_limit: WaitLimit) -> Result<Vec<ReadMessage>, MessageError> {
         let messages = self.read_available(wait_limit).await?;
-        crate::trace::found(messages.len());
+        match &messages[..] {
+            // A read without a wait only browses the topic.
+            [only] if !wait_limit.wait.is_zero() => {
+                let from = crate::trace::Destination::named(&self.topic.name);
+                crate::trace::read(&self.router.node.tracer, from, &only.message.record.envelope);
+            }
+            _ => crate::trace::found(messages.len()),
+        }
         match self.outage.take() {
             Some(outage) if messages.is_empty() => Err(outage),
             _ => Ok(messages),

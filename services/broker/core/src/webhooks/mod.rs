@@ -25,7 +25,6 @@ use std::sync::Arc;
 
 use api::broker::PushTested;
 use chassis::StartError;
-use chassis::config::Correlation;
 use client::webhook::{AddressPolicy, Caller};
 use client::{TlsConfig, Url};
 use futures_util::future::join_all;
@@ -53,7 +52,6 @@ pub struct Webhooks {
     catalog: Arc<CatalogAdmin>,
     pub caller: Caller,
     pub(crate) endpoints: Arc<Endpoints>,
-    correlation: Correlation,
     /// Time without a successful request after which a webhook is paused. 0 disables that.
     pause_after_ms: u64,
 }
@@ -71,7 +69,6 @@ impl Webhooks {
             catalog,
             caller,
             endpoints: Arc::default(),
-            correlation: config.base.telemetry.messaging.correlation,
             pause_after_ms: config.broker.webhooks.pause_after_seconds * 1_000,
         }
     }

@@ -164,11 +164,10 @@ impl Pusher {
         let node = self.ctx.node();
         let topic = &self.ctx.handle.topic;
         let start = node.clock.now();
-        let correlation = self.webhooks.correlation;
         let subscription = &self.subscription.name;
         let envelope = &message.record.envelope;
         let from = Destination::subscription(topic, subscription);
-        let mut span = OperationSpan::start(trace::process(correlation, from, envelope));
+        let mut span = OperationSpan::start(trace::process(&node.tracer, from, envelope));
         let id = request::id(self.subscription.entry.created_ms, &message);
         let outgoing = Outgoing {
             id: &id,

@@ -44,7 +44,10 @@ impl Client {
         if let Request::OffsetCommit(request) = &mut request {
             self.add_topic_names(request);
         }
-        let span = tracer.request_span(&request);
+        let span = match &request {
+            Request::OffsetCommit(commit) => tracer.commit_span(commit).await,
+            request => tracer.request_span(request),
+        };
         let response = span.instrument(self.respond(request, tracer.header)).await?;
         let result = results::summarize(&response);
         if let Some(error) = result.error() {

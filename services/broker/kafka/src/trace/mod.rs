@@ -2,14 +2,16 @@
 //!
 //! The protocol has no trace context; only records have one. The batches of one request can belong to
 //! different traces, so `Produce` and `Fetch` get a server span for each partition (`records`). Every
-//! other request gets one (`request`).
+//! other request gets one (`request`, `commit`).
 //!
 //! **Invariant:** a connection has no trace context. Each call to the core runs in one of these spans,
 //! or untraced.
 
+mod commit;
 mod records;
 mod request;
 
+use broker_core::trace::{DeliveryKey, MessageTracer};
 use kafka::Error;
 use kafka::protocol::{ApiKey, RequestHeader};
 use telemetry::trace::{ActiveSpan, PROBLEM_CODE, Span, Value};
@@ -21,6 +23,7 @@ pub(crate) use records::{BatchSummary, MAX_PARTITION_SPANS, Partition, PublishSp
 
 const OPERATION_TYPE: &str = "messaging.operation.type";
 const DESTINATION: &str = "messaging.destination.name";
+const GROUP: &str = "messaging.consumer.group.name";
 const PARTITION: &str = "messaging.destination.partition.id";
 const OFFSET: &str = "messaging.kafka.offset";
 
@@ -33,7 +36,17 @@ pub(crate) struct Tracer<'a> {
     pub(crate) started: Instant,
 }
 
-impl Tracer<'_> {
+impl<'a> Tracer<'a> {
+    fn messages(self) -> &'a MessageTracer {
+        &self.client.broker().node.tracer
+    }
+
+    /// Identifies a record that this client has fetched. Its commit arrives on another connection.
+    fn delivery_key(self, partition: Partition<'_>, offset: i64) -> DeliveryKey {
+        let client = (self.client.address.ip(), &self.header.client_id);
+        DeliveryKey::new((client, partition.topic, partition.index, offset))
+    }
+
     /// Adds the attributes that every span of the request has.
     fn describe(self, span: Span, operation: &'static str) -> Span {
         if !span.is_recorded() {

@@ -3,14 +3,14 @@
 use broker_core::encoding::kafka::envelope;
 use broker_core::encoding::message::{creation_context, creation_traceparent, is_trace_attribute};
 use broker_core::topics::fetch::FetchedRecords;
-use broker_core::trace::child_of_message;
+use broker_core::trace::{Hop, child_of_message};
 use bytes::Bytes;
-use chassis::config::Correlation;
 use chassis::operation_span::OperationSpan;
 use kafka::Error;
 use kafka::stored_batch::{RecordView, StoredBatch};
 use messaging::frame::Envelope;
 use telemetry::trace::{self, ActiveSpan, InContext, MAX_LINKS, Span, TraceContext, Value};
+use tokio::time::Instant;
 
 use super::{DESTINATION, OFFSET, OPERATION_TYPE, PARTITION, Tracer, fail, shortened};
 
@@ -177,8 +177,13 @@ impl Tracer<'_> {
     }
 
     /// Records the batches that a fetch from `from` returns from one partition, with links to their
-    /// producers. With [`Correlation::Parent`], it also adds a span to the trace of each producer.
+    /// producers.
     pub(crate) fn received(self, partition: Partition<'_>, from: i64, records: &FetchedRecords) {
+        if records.record_count == 1 && self.messages().joins_messages() {
+            return visit_first_records(&records.parts, from, |offset, record| {
+                self.received_one(partition, offset, record);
+            });
+        }
         let span = Span::server("receive");
         if !span.is_recorded() {
             return;
@@ -204,6 +209,31 @@ impl Tracer<'_> {
         });
     }
 
+    /// Records the delivery of a single record as its next hop.
+    fn received_one(self, partition: Partition<'_>, offset: i64, record: &RecordView<'_>) {
+        let traced = has_trace_context(record).then(|| envelope(&record.to_record()));
+        let hop = traced.and_then(|envelope| self.messages().previous_hop(&envelope));
+        let mut span = Span::server("receive");
+        if let Some(hop) = &hop {
+            span = hop.child(span);
+        }
+        if !span.is_recorded() {
+            return;
+        }
+        let span = self.without_wait().describe_receive(span, partition);
+        let span = span.attr(MESSAGE_COUNT, 1_usize).attr(OFFSET, offset).start();
+        let hop = match hop {
+            Some(hop) => hop.followed_by(span.traceparent()),
+            None => Hop::first(&span),
+        };
+        self.messages().remember(self.delivery_key(partition, offset), hop);
+    }
+
+    /// Returns a tracer whose spans start now, and so omit the wait of a long poll.
+    fn without_wait(self) -> Self {
+        Self { started: Instant::now(), ..self }
+    }
+
     fn join_producer(
         self,
         span: &ActiveSpan,
@@ -211,9 +241,10 @@ impl Tracer<'_> {
         offset: i64,
         envelope: &Envelope,
     ) {
-        if self.client.server.correlation == Correlation::Parent {
+        if self.messages().joins_batches() {
             let joined = child_of_message(Span::server("receive"), envelope);
-            let joined = self.describe_receive(joined, partition).attr(OFFSET, offset);
+            let joined =
+                self.without_wait().describe_receive(joined, partition).attr(OFFSET, offset);
             joined.link(span.context()).start().end();
         }
     }

@@ -1,15 +1,13 @@
-//! The span of a request other than `Produce` and `Fetch`.
+//! The span of a request other than `Produce`, `Fetch` and `OffsetCommit`.
 
 use chassis::operation_span::OperationSpan;
 use kafka::protocol::Request;
 use kafka::protocol::apis::find_coordinator::GROUP_KEY_TYPE;
-use kafka::protocol::apis::offset_commit::OffsetCommitRequest;
-use telemetry::trace::{ActiveSpan, InContext, MAX_LINKS, Span, Value, WithContext as _};
+use telemetry::trace::{ActiveSpan, InContext, Span, Value, WithContext as _};
 
-use super::{DESTINATION, OFFSET, OPERATION_TYPE, PARTITION, Tracer, fail, shortened};
+use super::{DESTINATION, GROUP, PARTITION, Tracer, fail, shortened};
 use crate::results::ItemResult;
 
-const GROUP: &str = "messaging.consumer.group.name";
 const TRANSACTIONAL_ID: &str = "quartet.kafka.transactional_id";
 const TRANSACTION_OUTCOME: &str = "quartet.kafka.transaction.outcome";
 
@@ -63,9 +61,6 @@ fn record_result(span: &mut ActiveSpan, result: &ItemResult<'_>) {
 
 impl Tracer<'_> {
     pub(crate) fn request_span(self, request: &Request) -> RequestSpan {
-        if let Request::OffsetCommit(request) = request {
-            return self.commit_span(request);
-        }
         let api = request.api().name();
         let mut span = self.describe(Span::server(api), api);
         if let Some(group) = group(request) {
@@ -83,45 +78,6 @@ impl Tracer<'_> {
         } else {
             RequestSpan::OnFailure(span)
         }
-    }
-
-    /// The span of a commit has its only offset as an attribute, or an event for each offset.
-    fn commit_span(self, request: &OffsetCommitRequest) -> RequestSpan {
-        let mut span = self
-            .describe(Span::server("commit"), "commit")
-            .attr(OPERATION_TYPE, Value::constant("settle"))
-            .attr(GROUP, shortened(&request.group_id));
-        let mut has_one_offset = false;
-        if let [topic] = &request.topics[..] {
-            span = self.with_subject(span, &topic.name);
-            if let [partition] = &topic.partitions[..] {
-                span = span.attr(OFFSET, partition.committed_offset);
-                has_one_offset = true;
-            }
-        }
-        if !self.client.last_commit.replace(request) {
-            return RequestSpan::OnFailure(span);
-        }
-        let mut span = OperationSpan::start(span);
-        if !has_one_offset && let Some(span) = span.recorded() {
-            add_offset_events(span, request);
-        }
-        RequestSpan::Started(span)
-    }
-}
-
-fn add_offset_events(span: &mut ActiveSpan, request: &OffsetCommitRequest) {
-    let offsets = request
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
-    for (topic, partition) in offsets.take(MAX_LINKS) {
-        let attributes = [
-            (DESTINATION, shortened(&topic.name).into()),
-            (PARTITION, partition.partition_index.to_string().into()),
-            (OFFSET, partition.committed_offset.into()),
-        ];
-        span.event("offset", attributes);
     }
 }
 

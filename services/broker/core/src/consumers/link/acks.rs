@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use messaging::ack::AckId;
+use telemetry::trace::Span;
 use tokio::time::Instant;
 
 use super::{Backoff, Link};
@@ -115,11 +117,24 @@ impl Link {
         }
         let node = self.shared.router.node.clone();
         let queue = self.queue.clone();
-        let mut span = trace::acknowledge(Destination::named(&queue.name), acks.len());
-        let lookup = span.recorded().and_then(|_| span_links::in_queue(&node, &queue, &acks));
+        let span = Span::internal("ack");
+        let lookup =
+            || span.is_recorded().then(|| span_links::in_queue(&node, &queue, &acks)).flatten();
+        let (previous_hop, lookup) = match &acks[..] {
+            [ack] if node.tracer.joins_messages() => {
+                (Some(span_links::previous_hop(&node.tracer, ack, lookup())), None)
+            }
+            _ => (None, lookup()),
+        };
+        let count = acks.len();
         let request = self.request(StoreAcks { link: self.id, acks }, self.acks.backoff.failures);
         self.store = Some(Box::pin(async move {
             let start = node.clock.now();
+            let span = match OptionFuture::from(previous_hop).await.flatten() {
+                Some(hop) => hop.child(span),
+                None => span,
+            };
+            let mut span = trace::acknowledge(span, Destination::named(&queue.name), count);
             let request = span.instrument(request);
             let (links, stored) = span_links::alongside(Vec::from_iter(lookup), request).await;
             span_links::link(&mut span, links);

@@ -99,8 +99,10 @@ impl Link {
     }
 
     fn trace_delivery(&self, jobs: &[LeasedJob]) {
-        let envelopes = jobs.iter().map(|leased| &leased.job.record.envelope);
-        trace::delivered(self.shared.correlation, Destination::named(&self.queue.name), envelopes);
+        let tracer = &self.shared.router.node.tracer;
+        let mut deliveries =
+            jobs.iter().map(|leased| (&leased.job.ack_id, &leased.job.record.envelope));
+        trace::delivered(tracer, Destination::named(&self.queue.name), &mut deliveries);
     }
 
     fn insert(&mut self, lease: LinkLease) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use consensus::GroupId;
+use messaging::frame::Record;
 use messaging::ids::{MessageId, SubscriptionId};
 use messaging::queue::{Outgoing, Source};
 
@@ -14,6 +15,7 @@ use crate::moves::sink::{self, MoveProgress, MovedMessage};
 use crate::route::OpContext;
 use crate::storage::log;
 use crate::storage_limits::StorageLimiter;
+use crate::trace;
 
 /// The reason for skipping a message that has no destination.
 pub(crate) const NO_SOURCE: &str =
@@ -122,7 +124,7 @@ impl Target {
     ) -> Result<Transfer, MessageError> {
         let OpContext { router, group, .. } = from;
         let stored: Vec<_> = messages.iter().map(|(id, _, stored)| (*id, stored)).collect();
-        let records = log::read_queued(group, &stored, &router.node.entry_cache).await?;
+        let mut records = log::read_queued(group, &stored, &router.node.entry_cache).await?;
         let bytes = records.iter().map(|record| record.body.len().max(1)).sum();
         let to = match self {
             Self::Queue(queue) => queue.name.clone(),
@@ -134,6 +136,26 @@ impl Target {
             }
             admitted => admitted?,
         };
+        let tracer = &router.node.tracer;
+        let envelopes: Vec<_> = records.iter().map(|record| &record.envelope).collect();
+        let mut span = trace::redrive(tracer, &from.handle.name, &to, &envelopes);
+        if let [record] = &mut records[..]
+            && tracer.joins_messages()
+        {
+            trace::advance_to(&mut record.envelope, &mut span);
+        }
+        let result = span.instrument(Box::pin(self.store_records(from, messages, records))).await;
+        trace::finish(span, &result);
+        result
+    }
+
+    async fn store_records(
+        &self,
+        from: &OpContext<QueueHandle>,
+        messages: &[Reserved],
+        records: Vec<Record>,
+    ) -> Result<Transfer, MessageError> {
+        let group = &from.group;
         let messages = messages.iter().zip(records);
         match self {
             Self::Queue(queue) => {

@@ -13,6 +13,7 @@ use crate::directory::PartitionHandle;
 use crate::error::MessageError;
 use crate::storage::log::LogCursor;
 use crate::topics::read::{Locate, ReadMessage};
+use crate::trace;
 
 /// Approximate cost of a write to one subscriber. The tail waits this long per subscriber between
 /// reads, so that a large audience gets batches instead of single messages.
@@ -127,11 +128,20 @@ async fn follow(
             continue;
         }
         from = reply.next;
+        let subscribers = u32::try_from(tail.changes.receiver_count()).unwrap_or(u32::MAX);
+        if let [only] = &reply.messages[..] {
+            let topic = trace::Destination::named(&partition.topic);
+            trace::fanned_out(
+                &fanout.router.node.tracer,
+                topic,
+                &only.record.envelope,
+                subscribers,
+            );
+        }
         let encode = |message| {
             ReadMessage { partition: number, message }.into_json(fanout.router.node.skew())
         };
         tail.push(fanout, EventBatch::new(reply.messages, from.offset, encode));
-        let subscribers = u32::try_from(tail.changes.receiver_count()).unwrap_or(u32::MAX);
         tokio::time::sleep(DELAY_PER_SUBSCRIBER.saturating_mul(subscribers).min(MAX_BATCH_DELAY))
             .await;
     }

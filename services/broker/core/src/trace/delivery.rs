@@ -1,0 +1,202 @@
+//! The spans of delivering messages and of settling them.
+//!
+//! The span of a single delivery marks the moment of the handover, and omits the wait of a long poll.
+//! It replaces the trace of the consumer's request, unless the consumer records that trace itself.
+
+use std::time::Instant;
+
+use chassis::operation_span::{KEY, OperationSpan};
+use messaging::ack::AckId;
+use messaging::frame::Envelope;
+use telemetry::trace::{self, MAX_LINKS, Span};
+
+use super::{DeliveryKey, Destination, Hop, MESSAGE_COUNT, MessageTracer, child_of_message};
+use crate::encoding::message::creation_context;
+use crate::error::MessageError;
+
+/// The messages that a consumer receives together.
+type Deliveries<'a, 'b> = &'a mut dyn ExactSizeIterator<Item = (&'b AckId, &'b Envelope)>;
+
+/// A receive or pull that waits for messages. Its request is idle until it has some.
+pub(crate) struct PendingReceive<'a> {
+    tracer: &'a MessageTracer,
+    from: Destination<'a>,
+    /// `None` if the request is not recorded.
+    started: Option<Instant>,
+}
+
+impl<'a> PendingReceive<'a> {
+    pub(crate) fn start(tracer: &'a MessageTracer, from: Destination<'a>) -> Self {
+        trace::mark_idle();
+        let started = trace::is_recorded().then(|| tokio::time::Instant::now().into_std());
+        Self { tracer, from, started }
+    }
+
+    /// Records the delivery in the trace of its only message, or else in that of the request.
+    pub(crate) fn succeed(self, deliveries: Deliveries<'_, '_>) {
+        if !trace::may_record() {
+            return;
+        }
+        if let Some(envelopes) = join_single(self.tracer, self.from, deliveries) {
+            self.link(&envelopes).succeed();
+        }
+    }
+
+    pub(crate) fn fail(self, error: &MessageError) {
+        self.link(&[]).fail(error.code(), error);
+    }
+
+    /// Starts the span in the trace of the request, with links to the messages.
+    pub(crate) fn link(self, envelopes: &[&Envelope]) -> OperationSpan {
+        let mut span = OperationSpan::child(|| {
+            let span = receive_span(Span::internal("receive"), self.from);
+            self.started.into_iter().fold(span, Span::started_at)
+        });
+        link_batch(self.tracer, &mut span, self.from, envelopes);
+        span
+    }
+}
+
+/// Keeps the trace of a poll, also on the peer that serves it, if the poll has found any messages.
+pub(crate) fn found(messages: usize) {
+    if messages > 0 {
+        trace::mark_active();
+    }
+}
+
+impl MessageTracer {
+    /// Like [`found`], unless the only message is going to take the delivery into its own trace.
+    pub(crate) fn found(&self, messages: usize) {
+        if messages > 1 || !self.joins_messages() {
+            found(messages);
+        }
+    }
+}
+
+fn receive_span(span: Span, from: Destination<'_>) -> Span {
+    from.describe(span, "receive", "receive")
+}
+
+/// Records the delivery of a single message in its trace. Returns all messages if that does not apply.
+fn join_single<'a>(
+    tracer: &MessageTracer,
+    from: Destination<'_>,
+    deliveries: Deliveries<'_, 'a>,
+) -> Option<Vec<&'a Envelope>> {
+    if deliveries.len() != 1 {
+        return Some(deliveries.map(|(_, envelope)| envelope).collect());
+    }
+    let (ack_id, envelope) = deliveries.next()?;
+    let Some(hop) = tracer.previous_hop(envelope) else { return Some(vec![envelope]) };
+    if let Some(traceparent) = receive_after(&hop, from) {
+        tracer.remember(DeliveryKey::of(ack_id), hop.followed_by(traceparent));
+    }
+    None
+}
+
+/// Records a delivery as the next hop. Returns the `traceparent` of its span, if that is recorded.
+fn receive_after(hop: &Hop, from: Destination<'_>) -> Option<String> {
+    let span = receive_span(in_place_of_request(hop, "receive"), from);
+    span.is_recorded().then(|| span.attr(MESSAGE_COUNT, 1_usize).start().traceparent())
+}
+
+/// Creates the next hop, which stands for the current request. It links to a request that is kept.
+fn in_place_of_request(hop: &Hop, operation: &'static str) -> Span {
+    trace::mark_recorded_in(hop.link().trace_id);
+    let request = trace::current().filter(|_| trace::is_recorded() && !trace::is_idle());
+    request.into_iter().fold(hop.child(Span::internal(operation)), Span::link)
+}
+
+/// Links a receive span to its messages, and adds a span to their traces if the setting says so.
+fn link_batch(
+    tracer: &MessageTracer,
+    span: &mut OperationSpan,
+    from: Destination<'_>,
+    envelopes: &[&Envelope],
+) {
+    let Some(span) = span.recorded() else { return };
+    found(envelopes.len());
+    span.set(MESSAGE_COUNT, envelopes.len());
+    for envelope in envelopes.iter().take(MAX_LINKS) {
+        let Some(context) = creation_context(&envelope.attributes) else { continue };
+        span.link(context);
+        if tracer.joins_batches() {
+            let joined = child_of_message(Span::internal("receive"), envelope);
+            receive_span(joined, from).link(span.context()).start().end();
+        }
+    }
+}
+
+/// Records a delivery to registered consumers. No request causes it, so a batch starts a trace.
+pub(crate) fn delivered(
+    tracer: &MessageTracer,
+    from: Destination<'_>,
+    deliveries: Deliveries<'_, '_>,
+) {
+    if !trace::may_record() {
+        return;
+    }
+    if let Some(envelopes) = join_single(tracer, from, deliveries) {
+        let mut span = OperationSpan::start(receive_span(Span::internal("receive"), from));
+        link_batch(tracer, &mut span, from, &envelopes);
+        span.succeed();
+    }
+}
+
+/// Records that a long poll of a topic has read a single message.
+pub(crate) fn read(tracer: &MessageTracer, from: Destination<'_>, envelope: &Envelope) {
+    match tracer.previous_hop(envelope) {
+        Some(hop) => drop(receive_after(&hop, from)),
+        None => trace::mark_active(),
+    }
+}
+
+/// Records that this broker passes a single message to its SSE subscribers. They share one span.
+pub(crate) fn fanned_out(
+    tracer: &MessageTracer,
+    from: Destination<'_>,
+    envelope: &Envelope,
+    subscribers: u32,
+) {
+    if let Some(hop) = tracer.previous_hop(envelope) {
+        let span = from.describe(hop.child(Span::internal("deliver")), "deliver", "receive");
+        span.attr("quartet.subscribers", subscribers).start().end();
+    }
+}
+
+/// The span of a webhook delivery. It links to the message, and is its next hop if the setting says so.
+pub(crate) fn process(tracer: &MessageTracer, from: Destination<'_>, envelope: &Envelope) -> Span {
+    let span = Span::consumer("process");
+    let span = match tracer.previous_hop(envelope) {
+        Some(hop) => hop.child(span),
+        None => creation_context(&envelope.attributes).into_iter().fold(span, Span::link),
+    };
+    let span = from.describe(span, "process", "process");
+    match envelope.key.as_ref().filter(|_| trace::records_keys()) {
+        Some(key) => span.attr(KEY, key),
+        None => span,
+    }
+}
+
+/// The span of an ack, nack or extend of `count` deliveries. `hop` is that of the only one.
+pub(crate) fn settle(
+    operation: &'static str,
+    on: Destination<'_>,
+    count: usize,
+    hop: Option<Hop>,
+) -> OperationSpan {
+    let describe = |span| on.describe(span, operation, "settle").attr(MESSAGE_COUNT, count);
+    match hop {
+        None => OperationSpan::child(|| describe(Span::internal(operation))),
+        // The consumer has continued the trace of the message, so its request is the previous hop.
+        Some(hop) if hop.is_in_current_trace() => {
+            OperationSpan::child(|| describe(Span::internal(operation).link(hop.link())))
+        }
+        Some(hop) => OperationSpan::start(describe(in_place_of_request(&hop, operation))),
+    }
+}
+
+/// Starts `span` as that of storing `count` acks of registered consumers.
+pub(crate) fn acknowledge(span: Span, on: Destination<'_>, count: usize) -> OperationSpan {
+    OperationSpan::start(on.describe(span, "ack", "settle").attr(MESSAGE_COUNT, count))
+}

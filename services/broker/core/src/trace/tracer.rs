@@ -1,0 +1,110 @@
+//! The setting `telemetry.messaging.correlation`, and the spans of this broker's recent deliveries.
+
+use std::collections::{HashMap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use chassis::config::{Correlation, MessagingSettings};
+use messaging::ack::AckId;
+use messaging::frame::Envelope;
+use telemetry::trace;
+
+use super::Hop;
+
+/// Maximum number of remembered deliveries. Each takes less than 1 KiB.
+const MAX_DELIVERIES: usize = 8_192;
+
+/// Identifies one delivery of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct DeliveryKey(u64);
+
+impl DeliveryKey {
+    /// Returns the key of the delivery that `parts` describe.
+    pub fn new(parts: impl Hash) -> Self {
+        let mut hasher = DefaultHasher::new();
+        parts.hash(&mut hasher);
+        Self(hasher.finish())
+    }
+
+    pub(crate) fn of(id: &AckId) -> Self {
+        Self::new((id.group, id.subscription, id.generation, id.message, id.delivery))
+    }
+}
+
+/// Decides in which trace the spans of messages are.
+#[derive(Debug)]
+pub struct MessageTracer {
+    settings: MessagingSettings,
+    /// An ack ID has no room for a trace context. An ack that does not find its delivery here, because
+    /// it is late or reaches another broker, becomes a sibling of the delivery's span.
+    deliveries: Mutex<RecentDeliveries>,
+}
+
+#[derive(Debug, Default)]
+struct RecentDeliveries {
+    hops: HashMap<DeliveryKey, Hop>,
+    /// The keys of `hops`, oldest first.
+    order: VecDeque<DeliveryKey>,
+}
+
+impl MessageTracer {
+    pub(crate) fn new(settings: MessagingSettings) -> Self {
+        Self { settings, deliveries: Mutex::default() }
+    }
+
+    /// Returns true if a span that now handles one message belongs in that message's trace.
+    pub fn joins_messages(&self) -> bool {
+        trace::may_record() && self.settings.correlation == Correlation::Parent
+    }
+
+    /// Returns true if each message of a delivered batch also gets a span in its own trace.
+    pub fn joins_batches(&self) -> bool {
+        self.settings.batch_correlation() == Correlation::Parent
+    }
+
+    /// Returns the parent for a span that handles only this message, if it belongs in its trace.
+    pub fn previous_hop(&self, envelope: &Envelope) -> Option<Hop> {
+        if self.joins_messages() { Hop::of(&envelope.attributes) } else { None }
+    }
+
+    /// Remembers the recorded span of a delivery as the parent of its ack.
+    pub fn remember(&self, key: DeliveryKey, hop: Hop) {
+        let mut recent = self.deliveries();
+        if recent.hops.insert(key, hop).is_none() {
+            recent.order.push_back(key);
+        }
+        if recent.order.len() > MAX_DELIVERIES
+            && let Some(oldest) = recent.order.pop_front()
+        {
+            recent.hops.remove(&oldest);
+        }
+    }
+
+    /// Returns the span of a recent delivery.
+    pub fn recall(&self, key: DeliveryKey) -> Option<Hop> {
+        self.deliveries().hops.get(&key).cloned()
+    }
+
+    fn deliveries(&self) -> MutexGuard<'_, RecentDeliveries> {
+        self.deliveries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use telemetry::trace::TraceContext;
+
+    use super::*;
+
+    #[test]
+    fn oldest_delivery_is_forgotten_at_limit() {
+        let tracer = MessageTracer::new(MessagingSettings::default());
+        let hop = Hop::new(&TraceContext::random().text(), None).unwrap();
+        for number in (0..=MAX_DELIVERIES).chain([MAX_DELIVERIES]) {
+            tracer.remember(DeliveryKey::new(number), hop.clone());
+        }
+        assert!(tracer.recall(DeliveryKey::new(0_usize)).is_none());
+        assert!(tracer.recall(DeliveryKey::new(1_usize)).is_some());
+        assert_eq!(tracer.deliveries().hops.len(), MAX_DELIVERIES);
+    }
+}
