@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::listeners::Api;
-use super::plan::Plan;
+use super::plan::{DEFAULT_TRACE_DETAIL, Plan};
 use super::process::write;
 use super::{Cluster, Node, Service};
 
@@ -48,14 +48,16 @@ fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
         // The list is empty without a coordinator: every service also runs standalone.
         let _ = write!(text, "\n[coordinator]\nendpoints = [{}]\n", endpoints.join(", "));
     }
-    if plan.otlp.is_some() || plan.trace_detail.is_some() {
-        text.push_str("\n[telemetry]\n");
+    // These variables turn tracing on without an endpoint in this file.
+    let is_enabled_by_variable = ["OTEL_TRACES_EXPORTER", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some());
+    if plan.otlp.is_some() || plan.trace_detail.is_some() || is_enabled_by_variable {
+        let detail = plan.trace_detail.as_deref().unwrap_or(DEFAULT_TRACE_DETAIL);
+        let _ = write!(text, "\n[telemetry]\ndetail = {}\n", quoted(detail));
     }
     if let Some(endpoint) = &plan.otlp {
         let _ = writeln!(text, "otlp_endpoint = {}", quoted(endpoint));
-    }
-    if let Some(detail) = &plan.trace_detail {
-        let _ = writeln!(text, "detail = {}", quoted(detail));
     }
     text
 }
@@ -160,6 +162,16 @@ mod tests {
         assert!(text.contains("failover = \"static\"\nrole = \"replica\""), "{text}");
         assert!(text.contains("peer_url = \"http://127.0.0.1:6301\""), "{text}");
         assert!(text.contains("endpoints = [\"http://127.0.0.1:2379\"]"), "{text}");
+    }
+
+    #[test]
+    fn traces_are_compact_unless_plan_sets_level() {
+        let cluster = Cluster::new(Path::new("/data"), 0).unwrap();
+        let mut plan = Plan::new(1, None, &[Service::Broker]).unwrap();
+        plan.otlp = Some("http://localhost:4318".to_owned());
+        assert!(text(&cluster, plan.nodes[0], &plan).contains("detail = \"compact\""));
+        plan.trace_detail = Some("full".to_owned());
+        assert!(text(&cluster, plan.nodes[0], &plan).contains("detail = \"full\""));
     }
 
     #[test]

@@ -5,6 +5,9 @@ use anyhow::bail;
 use super::listeners::{Api, Listener};
 use super::{Node, Service};
 
+/// The level of detail of a local cluster's traces, which a person reads in Jaeger.
+pub(crate) const DEFAULT_TRACE_DETAIL: &str = "compact";
+
 /// The validated set of processes to run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -12,7 +15,7 @@ pub struct Plan {
     /// The OTLP endpoint. It is written to the configuration files, so that a process that is
     /// started manually also exports traces.
     pub(crate) otlp: Option<String>,
-    /// `telemetry.detail`, if the command line sets it.
+    /// `telemetry.detail`, if the command line sets it. See [`DEFAULT_TRACE_DETAIL`].
     pub(crate) trace_detail: Option<String>,
     /// The Consul, Kafka, AMQP, NATS and Redis listeners.
     pub(crate) listeners: Vec<Listener>,
@@ -57,7 +60,8 @@ pub(crate) struct OtlpArgs {
     )]
     pub(crate) endpoint: Option<String>,
     /// Level of detail of the traces. `compact` has one span per service and attempt, with the Raft,
-    /// replication and fsync steps as timed events. The default is `full`, with a span for each step.
+    /// replication and fsync steps as timed events. `full` has a span for each step. The default is
+    /// `compact`.
     #[arg(
         long = "trace-detail",
         id = "trace_detail",

@@ -25,7 +25,7 @@ use self::free_ports::FreePorts;
 use self::layout::PlacedNode;
 use self::settings::SharedSettings;
 use self::tokens::Tokens;
-use super::plan::OtlpArgs;
+use super::plan::{DEFAULT_TRACE_DETAIL, OtlpArgs};
 use super::process::{self, Launch};
 use super::ready::Wait;
 use super::record::NodeRecord;
@@ -56,12 +56,17 @@ pub(crate) async fn run(
         layout::check_probes(&nodes)?;
     }
     let tokens = Tokens::new(cluster, &description.tokens)?;
+    // Other programs may be of a release that lacks the setting.
+    let has_own_programs =
+        description.programs.is_none() && nodes.iter().all(|node| node.group.program.is_none());
+    let default_detail =
+        (otlp.endpoint.is_some() && has_own_programs).then_some(DEFAULT_TRACE_DETAIL);
     let shared = SharedSettings {
         nodes: &nodes,
         tls: description.tls.as_ref(),
         tokens: &tokens,
         otlp_endpoint: otlp.endpoint.as_deref(),
-        trace_detail: otlp.detail.as_deref(),
+        trace_detail: otlp.detail.as_deref().or(default_detail),
     };
 
     let mut prepared = Vec::new();
