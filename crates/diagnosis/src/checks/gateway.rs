@@ -93,7 +93,8 @@ mod tests {
             { "service": "broker", "budget_left": 0, "endpoints": [endpoint] },
             { "service": "replica", "budget_left": 0, "endpoints": [] },
         ] });
-        let routes = ["broker", "coordinator", "shop"].map(|name| json!({ "service": name }));
+        let routes =
+            ["broker", "coordinator", "shop"].map(|name| json!({ "match": {}, "service": name }));
         check(
             |(upstreams, availability, routes): &(
                 UpstreamList,
