@@ -177,6 +177,8 @@ pub(crate) struct Proposal {
     pub(crate) freeing: bool,
     /// If set, the command is valid only while this node is the leader of this term.
     pub(crate) leading: Option<Term>,
+    /// If set, the command is valid only directly after this entry.
+    pub(crate) after: Option<Index>,
     /// The proposer's span, if it is recorded.
     pub(crate) trace: Option<TraceContext>,
     /// Set if that span has the compact level of detail.

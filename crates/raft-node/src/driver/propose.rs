@@ -220,11 +220,21 @@ impl Driver {
 
     /// Appends commands to the log of a group that this node leads.
     fn append_batch(&mut self, group: GroupId, mut batch: Vec<PendingCommand>) {
-        let is_stale = |command: &mut PendingCommand| match command {
-            PendingCommand::Own(proposal) => self.check_term(proposal).is_err(),
-            PendingCommand::Forwarded { .. } => false,
+        let mut is_first = true;
+        let is_stale = |command: &mut PendingCommand| {
+            let is_stale = match command {
+                PendingCommand::Own(proposal) => {
+                    self.check_term(proposal).is_err()
+                        || proposal
+                            .after
+                            .is_some_and(|after| !is_first || !self.ends_at(group, after))
+                }
+                PendingCommand::Forwarded { .. } => false,
+            };
+            is_first &= is_stale;
+            is_stale
         };
-        // These commands are bound to an earlier term.
+        // These commands are bound to an earlier term, or to an earlier end of the log.
         let stale: Vec<PendingCommand> = batch.extract_if(.., is_stale).collect();
         for command in stale {
             self.reject(command, &ProposeError::NotLeader { leader: None });
@@ -262,6 +272,11 @@ impl Driver {
                 }
             }
         }
+    }
+
+    #[cold]
+    fn ends_at(&self, group: GroupId, index: Index) -> bool {
+        self.multi.group(group).is_some_and(|raft| raft.status().last == index)
     }
 
     fn note_appended(&mut self, command: PendingCommand, entry: AppendedEntry) {

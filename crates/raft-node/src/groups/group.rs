@@ -140,7 +140,7 @@ impl<M: StateMachine> Group<M> {
         self.check_len(&command)?;
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            match self.propose_once(command.clone(), freeing, None).await {
+            match self.propose_once(command.clone(), freeing, None, None).await {
                 // The command was not applied, so it is safe to retry.
                 Err(ProposeError::NotLeader { leader }) => {
                     // Boxed to keep the rarely used timers out of this future.
@@ -189,7 +189,25 @@ impl<M: StateMachine> Group<M> {
         freeing: bool,
     ) -> Result<Applied<M::Reply>, ProposeError> {
         self.check_len(&command)?;
-        self.propose_once(command, freeing, Some(term)).await
+        self.propose_once(command, freeing, Some(term), None).await
+    }
+
+    /// Like [`propose_leading`](Self::propose_leading), but appends the command only if the log ends
+    /// at `after`. This is a compare-and-swap on the whole state machine.
+    ///
+    /// # Errors
+    ///
+    /// As [`propose_leading`](Self::propose_leading). Also returns [`ProposeError::NotLeader`] if
+    /// another entry follows `after`.
+    pub async fn propose_after(
+        &self,
+        term: Term,
+        after: Index,
+        command: Bytes,
+        freeing: bool,
+    ) -> Result<Applied<M::Reply>, ProposeError> {
+        self.check_len(&command)?;
+        self.propose_once(command, freeing, Some(term), Some(after)).await
     }
 
     /// Returns this node's term as leader, once a quorum has confirmed its leadership and it has
@@ -213,6 +231,7 @@ impl<M: StateMachine> Group<M> {
         command: Bytes,
         freeing: bool,
         leading: Option<Term>,
+        after: Option<Index>,
     ) -> Result<Applied<M::Reply>, ProposeError> {
         self.shared.versions.check(&command)?;
         let (reply, outcome) = oneshot::channel();
@@ -231,6 +250,7 @@ impl<M: StateMachine> Group<M> {
             since,
             freeing,
             leading,
+            after,
             trace: context,
             dispatch: steps.as_ref().map(|steps| Arc::clone(&steps.dispatch)),
         });

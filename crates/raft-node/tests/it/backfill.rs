@@ -424,3 +424,19 @@ pub(crate) async fn killed() {
     drop(groups);
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_one_proposal_is_appended_after_an_entry() {
+    let (cluster, groups) = Cluster::of(0).await;
+    let leader = leader(&groups).await;
+    let term = leader.leading().await.expect("the node is the leader");
+    let command = Bytes::from_static(b"body");
+    let end = leader.propose(command.clone()).await.unwrap().index;
+    let propose = || leader.propose_after(term, end, command.clone(), false);
+    let results: [_; 3] = tokio::join!(propose(), propose(), propose()).into();
+    let indexes: Vec<_> = results.iter().flatten().map(|applied| applied.index.0).collect();
+    assert_eq!(indexes, [end.0 + 1], "{results:?}");
+    assert!(matches!(propose().await, Err(ProposeError::NotLeader { .. })));
+    assert_eq!(leader.query(|state| state.indexes.len()).await.unwrap(), 2);
+    cluster.end().await;
+}
