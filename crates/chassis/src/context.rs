@@ -30,6 +30,7 @@ use crate::fast_path::FastPath;
 use crate::health::Health;
 use crate::limit_overrides::LimitOverrides;
 use crate::mutex::lock;
+use crate::options::{CheckCredentials, CredentialCheck};
 use crate::progress::Progress;
 use crate::rate_limit::RateLimits;
 use crate::raw_handler::{RawConnection, RawHandler, RawStream, StreamServer};
@@ -139,6 +140,18 @@ impl<C> Context<C> {
     /// Call it in the start function; only the first call has an effect.
     pub fn check_options(&self, prefixes: &'static [&'static str]) {
         let _ = self.peers.facilities.checked_prefixes.set(prefixes);
+    }
+
+    /// Makes a request with an unsupported option fail with the 401 or 403 of `check`, if it returns one. A
+    /// service that authenticates its clients itself thereby checks credentials before options.
+    ///
+    /// Call it in the start function; only the first call has an effect.
+    pub fn check_credentials_before_options(&self, check: Arc<CheckCredentials>) {
+        let _ = self.peers.facilities.credential_check.set(CredentialCheck(check));
+    }
+
+    pub(crate) fn credential_check(&self) -> Option<CredentialCheck> {
+        self.peers.facilities.credential_check.get().cloned()
     }
 
     pub(crate) fn checked_prefixes(&self) -> Option<&'static [&'static str]> {
@@ -400,6 +413,7 @@ pub(crate) struct Facilities {
     pub(crate) listeners: Listeners,
     pub(crate) coordinator_trust: Option<Arc<TlsConfig>>,
     pub(crate) checked_prefixes: OnceLock<&'static [&'static str]>,
+    pub(crate) credential_check: OnceLock<CredentialCheck>,
     pub(crate) drain: Arc<DrainPeriod>,
     pub(crate) reloads: watch::Sender<()>,
     pub(crate) authenticator: OnceLock<Arc<Authenticator>>,

@@ -60,7 +60,7 @@ func messaging() {
 		equal(ok(c.QueuesAckJobsWithResponse(ctx, "go", nil, ack(message))).JSON200.Ok, 1)
 		return message
 	}
-	ok(c.QueuesPutWithResponse(ctx, "go", broker.QueueSpec{}))
+	ok(c.QueuesPutWithResponse(ctx, "go", nil, broker.QueueSpec{}))
 	ok(c.QueuesSendWithBodyWithResponse(ctx, "go", nil, octets, strings.NewReader(binary)))
 	equal(*receive().DataBase64, "/wCA")
 	ok(c.QueuesSendWithResponse(ctx, "go", nil, document))
@@ -71,8 +71,8 @@ func messaging() {
 		equal(ok(c.SubscriptionsAckMessagesWithResponse(ctx, "go", "s", nil, ack(message))).JSON200.Ok, 1)
 		return message
 	}
-	ok(c.TopicsPutWithResponse(ctx, "go", broker.TopicSpec{Partitions: new(int32(1))}))
-	ok(c.SubscriptionsPutWithResponse(ctx, "go", "s", broker.SubscriptionSpec{}))
+	ok(c.TopicsPutWithResponse(ctx, "go", nil, broker.TopicSpec{Partitions: new(int32(1))}))
+	ok(c.SubscriptionsPutWithResponse(ctx, "go", "s", nil, broker.SubscriptionSpec{}))
 	ok(c.TopicsPublishWithBodyWithResponse(ctx, "go", nil, octets, strings.NewReader(binary)))
 	equal(*pull().DataBase64, "/wCA")
 	ok(c.TopicsPublishWithResponse(ctx, "go", nil, document))
@@ -118,7 +118,7 @@ func routing() {
 	route := gateway.RouteSpec{Match: gateway.RouteMatch{PathPrefix: new("/go")}, Service: new("broker")}
 	ok(c.RoutesPutWithResponse(ctx, "go", nil, route))
 	equal(*ok(c.RoutesGetOneWithResponse(ctx, "go")).JSON200.Service, "broker")
-	ok(c.RpcPutWithResponse(ctx, "go", gateway.MethodSpec{Service: "broker", Path: "/v1/queues/{q}", HttpMethod: new(gateway.GET)}))
+	ok(c.RpcPutWithResponse(ctx, "go", nil, gateway.MethodSpec{Service: "broker", Path: "/v1/queues/{q}", HttpMethod: new(gateway.GET)}))
 	reply := ok(c.RpcCallWithResponse(ctx, nil, gateway.RpcRequest{Method: "go", Data: map[string]string{"q": "go"}}))
 	equal(reply.JSON200.Data.(map[string]any)["name"], "go")
 }

@@ -153,7 +153,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let ended = member.group.ended();
     member.monitor(&context);
     let app = handlers::App::new(coordinator.clone(), &member, &context);
-    handlers::rate_limit::register(&context, &app);
+    handlers::register_clients(&context, &app);
     start_consul(&context, coordinator, local.groups.clone(), &app, dns)?;
     context.listeners().serve(Listener::METRICS, handlers::monitoring_routes(app.clone()));
     let archive_monitor = ArchiveMonitor::start(&context, &context.config.base.data_dir);

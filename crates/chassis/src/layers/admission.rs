@@ -126,6 +126,10 @@ impl Admission {
         match self.body_check.take().map(|check| *check) {
             Some(BodyCheck::Merge(body_fields)) => fields = Some(body_fields),
             Some(BodyCheck::Unread(body)) => unread = Some(body),
+            Some(BodyCheck::Rejected(credentials, problem)) => {
+                let rejection = credentials.rejection_or(problem);
+                return Box::pin(async move { rejection.await.into_response() });
+            }
             None => (),
         }
         let mut metered = |mut request| {

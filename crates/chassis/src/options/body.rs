@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 use serde_json::{Number, Value};
 
 use super::operation::{Field, Operation};
-use super::{harm, invalid_parameter, reject};
+use super::{PendingCredentials, harm, invalid_parameter, reject};
 use crate::budget::SMALL_BYTES;
 use crate::extract::{BodyError, decode_json, read_body, strip_bom};
 use crate::problem::Problem;
@@ -92,11 +92,20 @@ impl BodyFields {
 pub(crate) struct UnreadBody {
     body: Body,
     operation: Arc<Operation>,
+    credentials: Option<PendingCredentials>,
 }
 
 impl UnreadBody {
-    pub(super) fn take(request: &mut Request, operation: &Arc<Operation>) -> Self {
-        Self { body: std::mem::take(request.body_mut()), operation: Arc::clone(operation) }
+    pub(super) fn take(
+        request: &mut Request,
+        operation: &Arc<Operation>,
+        credentials: Option<PendingCredentials>,
+    ) -> Self {
+        Self {
+            body: std::mem::take(request.body_mut()),
+            operation: Arc::clone(operation),
+            credentials,
+        }
     }
 
     /// Fails if the body is a small JSON object with an option that the operation may not ignore.
@@ -124,10 +133,13 @@ impl UnreadBody {
             }
         }
         if options.is_empty() {
-            Ok(())
-        } else {
-            Err(reject(&self.operation.title, "it reads no request body", options))
+            return Ok(());
         }
+        let problem = reject(&self.operation.title, "it reads no request body", options);
+        Err(match self.credentials {
+            Some(credentials) => credentials.rejection_or(problem).await,
+            None => problem,
+        })
     }
 }
 

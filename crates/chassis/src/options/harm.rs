@@ -68,7 +68,7 @@ pub(super) fn parameter_matters(operation: &Operation, name: &str, value: &str) 
     }
     // Elsewhere, this name is more likely the version of the client.
     if name == "version" {
-        return operation.declares_header("if-match");
+        return operation.declares_header("if-match") && !operation.is_resource;
     }
     if name.starts_with("producer_") {
         return operation.appends_body();

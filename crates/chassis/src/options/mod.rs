@@ -20,12 +20,14 @@
 //! the fast path or has no body.
 
 mod body;
+mod credentials;
 mod harm;
 mod operation;
 mod spelling;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use api::headers;
 use api::problem::Code;
@@ -38,6 +40,7 @@ use percent_encoding::percent_decode_str;
 use crate::problem::Problem;
 use crate::request_info::{is_fast_path, route};
 pub(crate) use body::{BodyFields, UnreadBody};
+pub(crate) use credentials::{CheckCredentials, CredentialCheck, PendingCredentials};
 pub(crate) use harm::is_header;
 use operation::Operation;
 pub(crate) use operation::Operations;
@@ -46,10 +49,12 @@ pub(crate) use operation::Operations;
 const MAX_NAMES_IN_DETAIL: usize = 5;
 const MAX_NAMES: usize = 500;
 
-/// The part of the check that needs the request body.
+/// The part of the check that needs the request body, or that has to wait.
 pub(crate) enum BodyCheck {
     Merge(BodyFields),
     Unread(UnreadBody),
+    /// The request is rejected for its options, unless the service rejects its credentials.
+    Rejected(PendingCredentials, Problem),
 }
 
 impl Operations {
@@ -72,6 +77,20 @@ impl Operations {
         else {
             return Ok(None);
         };
+        match (self.check_operation(operation, request, has_option_header), &self.credentials) {
+            (Err(problem), Some(credentials)) => {
+                Ok(Some(Box::new(BodyCheck::Rejected(credentials.prepare(request), problem))))
+            }
+            (checked, _) => checked,
+        }
+    }
+
+    fn check_operation(
+        &self,
+        operation: &Arc<Operation>,
+        request: &mut Request,
+        has_option_header: bool,
+    ) -> Result<Option<Box<BodyCheck>>, Problem> {
         let mut unsupported = BTreeSet::new();
         if has_option_header {
             for (name, value) in request.headers() {
@@ -99,7 +118,8 @@ impl Operations {
         Ok(if !fields.is_empty() {
             Some(Box::new(BodyCheck::Merge(fields)))
         } else if !operation.reads_body && !request.body().is_end_stream() {
-            Some(Box::new(BodyCheck::Unread(UnreadBody::take(request, operation))))
+            let credentials = self.credentials.as_ref().map(|check| check.prepare(request));
+            Some(Box::new(BodyCheck::Unread(UnreadBody::take(request, operation, credentials))))
         } else {
             None
         })

@@ -8,12 +8,17 @@ use http::{HeaderName, Method};
 use serde_json::Value;
 use utoipa::openapi::OpenApi;
 
+use super::CredentialCheck;
 use super::spelling::is_misspelling;
 use crate::operations::document::{Declaration, declarations, documented_path};
 
 /// The checked operations of a service, by route pattern.
 #[derive(Debug, Default)]
-pub(crate) struct Operations(BTreeMap<String, Vec<Arc<Operation>>>);
+pub(crate) struct Operations {
+    routes: BTreeMap<String, Vec<Arc<Operation>>>,
+    /// Set if the service authenticates its clients itself.
+    pub(crate) credentials: Option<CredentialCheck>,
+}
 
 #[derive(Debug)]
 pub(super) struct Operation {
@@ -31,6 +36,8 @@ pub(super) struct Operation {
     /// The options of the service's operations that this one must not ignore.
     service_options: Arc<ServiceOptions>,
     pub(super) reads_body: bool,
+    /// The operation writes the settings of a [resource](crate::resource), which have no version number.
+    pub(super) is_resource: bool,
     /// The body is the client's data, not a JSON document of the API.
     has_raw_body: bool,
 }
@@ -95,13 +102,13 @@ impl Operations {
                 routes.entry(pattern).or_default().push(Arc::clone(&operation));
             }
         }
-        Self(routes)
+        Self { routes, credentials: None }
     }
 
     pub(super) fn find(&self, pattern: &str, method: &Method) -> Option<&Arc<Operation>> {
         let method = if method == Method::HEAD { &Method::GET } else { method };
         let find = |pattern: &str| {
-            self.0.get(pattern)?.iter().find(|operation| operation.method == method)
+            self.routes.get(pattern)?.iter().find(|operation| operation.method == method)
         };
         // `/v1/kv/` is a synonym of `/v1/kv`, as far as that has the method.
         pattern.strip_suffix('/').and_then(find).or_else(|| find(pattern))
@@ -146,6 +153,7 @@ impl Operation {
             settings,
             service_options: Arc::clone(service_options),
             reads_body: !spec["requestBody"].is_null() || spec["x-reads-body"] == true,
+            is_resource: spec[crate::resource::EXTENSION] == true,
             has_raw_body,
         }
     }

@@ -112,7 +112,9 @@ where
         }
     };
     if let Some(prefixes) = context.checked_prefixes() {
-        let _ = builder.middleware.operations.set(Operations::new(&service.openapi, prefixes));
+        let mut operations = Operations::new(&service.openapi, prefixes);
+        operations.credentials = context.credential_check();
+        let _ = builder.middleware.operations.set(operations);
     }
     let _ = apps.public.ready.set(builder.ready(service.public, service.front, &service.openapi));
     builder.finish_other_apps(context.listeners(), apps);
@@ -163,6 +165,7 @@ fn context(
         listeners: Listeners::new(endpoints, config.base.limits.clone(), &metrics),
         coordinator_trust: tls.coordinator,
         checked_prefixes: OnceLock::new(),
+        credential_check: OnceLock::new(),
         drain: Arc::new(DrainPeriod { started: draining.clone(), ..DrainPeriod::default() }),
         reloads: watch::Sender::default(),
         authenticator: OnceLock::new(),

@@ -21,6 +21,8 @@ mod command_line;
 #[cfg(test)]
 mod config_files;
 #[cfg(test)]
+mod conventions;
+#[cfg(test)]
 mod corruption;
 #[cfg(test)]
 mod crash;

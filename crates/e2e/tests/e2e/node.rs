@@ -74,6 +74,14 @@ impl Node {
         node
     }
 
+    /// Starts a gateway named `name`, so that it can register beside another one.
+    pub(crate) async fn start_gateway(name: &str, settings: &str) -> Self {
+        let mut node = Self::prepared("gateway", settings);
+        node.name = name.to_owned();
+        node.restart().await;
+        node
+    }
+
     /// Selects the binaries for the next start. `None` selects the current version.
     pub(crate) fn run_as(&mut self, binaries: Option<&Path>) {
         self.binaries = binaries.map(Path::to_owned);

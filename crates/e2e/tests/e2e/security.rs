@@ -112,6 +112,9 @@ async fn every_path_requires_authorized_token() {
             }
             checked += 1;
             assert_eq!(status_of(&node, &method, &path, None).await, 401, "{case}");
+            // Credentials are checked before options.
+            let unsupported = format!("{path}?where=1&up_to=1&at=1");
+            assert_eq!(status_of(&node, &method, &unsupported, None).await, 401, "{case}");
             // Repeated failures are rate limited.
             let unknown = status_of(&node, &method, &path, Some("qt_unknown")).await;
             assert!(matches!(unknown.as_u16(), 401 | 429), "{case}: {unknown}");

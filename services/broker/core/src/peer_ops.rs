@@ -13,7 +13,7 @@ use telemetry::trace::{Span, Value, WithContext as _};
 use crate::backup::continuous::{ReadLogs, SurveyLogs};
 use crate::backup::{Sessions, SourceRequest};
 use crate::catalog::pending_moves::AwaitMoves;
-use crate::catalog::{CatalogAdmin, CatalogWrite, configure};
+use crate::catalog::{CatalogAdmin, CatalogWrite, GuardedWrite, configure};
 use crate::cluster::copies::CopiesQuery;
 use crate::cluster::{RecoverReplica, TransferLeadership};
 use crate::consumer_groups::lag::CountFrom;
@@ -179,6 +179,7 @@ impl PeerOps {
             OpKind::Copies => self.copies(op).await,
             OpKind::AwaitRevision => self.await_revision(op).await,
             OpKind::WriteCatalog => self.write_catalog(op).await,
+            OpKind::WriteCatalogGuarded => self.write_catalog_guarded(op).await,
             OpKind::StorageUsage => self.storage_usage(op).await,
             OpKind::Backup => self.backup(group, op).await,
             OpKind::ExchangeTime => Some(wire::encode_reply(&Ok::<_, MessageError>(()))),
@@ -229,6 +230,14 @@ impl PeerOps {
     async fn write_catalog(&self, write: &[u8]) -> Option<Vec<u8>> {
         let write: CatalogWrite = wire::decode(write)?;
         let span = peer_span(OpKind::WriteCatalog, CATALOG);
+        let outcome = span.instrument(write.execute(&self.catalog)).await;
+        trace::finish_peer_call(span, &outcome);
+        Some(wire::encode_reply(&outcome))
+    }
+
+    async fn write_catalog_guarded(&self, write: &[u8]) -> Option<Vec<u8>> {
+        let write: GuardedWrite = wire::decode(write)?;
+        let span = peer_span(OpKind::WriteCatalogGuarded, CATALOG);
         let outcome = span.instrument(write.execute(&self.catalog)).await;
         trace::finish_peer_call(span, &outcome);
         Some(wire::encode_reply(&outcome))

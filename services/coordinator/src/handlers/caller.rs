@@ -31,6 +31,16 @@ impl FromRequestParts<App> for Authenticated {
     }
 }
 
+/// Checks the credentials of a native API request whose handler does not run.
+pub(super) async fn check_credentials(app: &App, parts: &Parts) -> Result<(), Problem> {
+    let app = app.acting_for(actor(app, parts));
+    if chassis::route(&parts.extensions) == Some(api::coordinator::SNAPSHOT) {
+        let store = app.coordinator().recent().await;
+        app.coordinator().may_administer(&store)?;
+    }
+    authorize_route(&app, parts).await
+}
+
 /// The client's IP address, for limiting failed authentication attempts.
 pub(super) struct Peer(pub(super) Option<IpAddr>);
 

@@ -14,6 +14,7 @@ mod etcd;
 mod event_cache;
 mod host_cors;
 mod idempotency;
+mod instance_write;
 mod json_body;
 mod kv;
 mod leases;
@@ -29,7 +30,7 @@ pub(crate) mod peers;
 
 mod permissions;
 mod quorum_loss;
-pub(crate) mod rate_limit;
+mod rate_limit;
 mod safe_to_stop;
 mod services;
 mod snapshot;
@@ -39,7 +40,7 @@ mod wait_queue;
 mod watch;
 mod wire;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use api::coordinator::latest::{Instance, ServiceInstances};
@@ -293,6 +294,28 @@ pub(crate) fn register_conventions(context: &Context<Settings>) {
     context.listeners().set_conventions(crate::consul::LISTENER, consul::CONVENTIONS);
 }
 
+/// Lets the middleware identify the clients of the store, for its rate limits and before it rejects an option.
+pub(crate) fn register_clients(context: &Context<Settings>, app: &App) {
+    // The context must not keep the store open after the stop.
+    let app = Arc::new(app.clone());
+    let weak_app: Weak<App> = Arc::downgrade(&app);
+    let stop = context.stop.clone();
+    context.tasks.spawn(async move {
+        stop.cancelled().await;
+        drop(app);
+    });
+    rate_limit::register(context, weak_app.clone());
+    context.check_credentials_before_options(Arc::new(move |parts| {
+        let app = weak_app.upgrade();
+        Box::pin(async move {
+            match app {
+                Some(app) => caller::check_credentials(&app, &parts).await,
+                None => Ok(()),
+            }
+        })
+    }));
+}
+
 /// Returns the router and the fast path of the public listener. If `[access]` lists names, there is
 /// no fast path, because every request must pass the access guard.
 pub(crate) fn public_routes(
@@ -421,6 +444,7 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
             operation
         });
     }
+    chassis::resource::describe(&mut document, &[api::coordinator::INSTANCE]);
     document.merge(etcd::document());
     document.merge(chassis::safe_to_stop::openapi());
     document.merge(chassis::connections::openapi());

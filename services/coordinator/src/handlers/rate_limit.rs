@@ -1,6 +1,6 @@
 //! Connects the chassis's rate limits to the users of the store and to lease renewals.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use api::etcd::method;
 use axum::http::request::Parts;
@@ -25,17 +25,9 @@ const RENEWAL_ROUTES: &[&str] = &[
     "/v1/agent/check/update",
 ];
 
-pub(crate) fn register(context: &Context<Settings>, app: &App) {
+pub(super) fn register(context: &Context<Settings>, weak_app: Weak<App>) {
     let limits = context.rate_limits();
     limits.set_renewal_routes(RENEWAL_ROUTES);
-    // The limits belong to the context, which must not keep the store open after the stop.
-    let app = Arc::new(app.clone());
-    let weak_app = Arc::downgrade(&app);
-    let stop = context.stop.clone();
-    context.tasks.spawn(async move {
-        stop.cancelled().await;
-        drop(app);
-    });
     limits.set_user_lookup(move |parts| user(&*weak_app.upgrade()?, parts));
 }
 

@@ -15,10 +15,12 @@ use chassis::connections::{HttpConsumer, Resource};
 use chassis::extract::{Body, Json, MergePatch, Path, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
+use chassis::resource::{Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, put};
 use chassis::sse::Event;
 
 use super::idempotency::{IdempotencyKey, Idempotent};
+use super::instance_write::{self, registered, represent, validate};
 use super::json_body::JsonBody;
 use super::openapi_parts::{
     ConsistencyQuery, HealthyQuery, IdempotencyMismatch, InstanceNotFound, InstancePath,
@@ -27,14 +29,11 @@ use super::openapi_parts::{
 use super::paging::PageRequest;
 use super::params::{Params, invalid, retain_known};
 use super::watch::{self, SseWatch};
-use super::{App, Authenticated, leases, wire};
+use super::{App, Authenticated, leases};
 use crate::error::ToProblem as _;
 use crate::registry::{self, InstanceName, RegistryError, has_tags};
 use crate::store::{self, KeyRange, Record, WatchFilter};
 use crate::watch::cache::{Encoding, WatchSpec};
-
-/// Compare-and-swap attempts of one `PATCH` before it reports a conflict.
-const MAX_UPDATE_ATTEMPTS: usize = 100;
 
 const LIST_PARAMS: &[&str] = &["healthy", "tag", "limit", "cursor", "consistency"];
 
@@ -206,13 +205,15 @@ pub(super) async fn one(
     Authenticated(app): Authenticated,
     Path((service, instance)): Path<(String, String)>,
     RawQuery(query): RawQuery,
-) -> Result<Json<Instance>, Problem> {
+) -> Result<Representation, Problem> {
     let params = Params::parse_known(query.as_deref(), &["consistency"])?;
     let name = instance_name(service, instance)?;
     let key = name.key();
     let store = app.read_range(&params, &KeyRange::One(key.clone())).await?;
     let found = store.mvcc.get(&key).and_then(|record| registry::instance(record));
-    found.map(Json).ok_or_else(|| name.not_found().into())
+    let instance = found.ok_or_else(|| name.not_found())?;
+    let tag = instance_write::tag(&registry::request_of(instance.clone()));
+    Ok(Representation::new(instance, tag))
 }
 
 /// Register an instance
@@ -233,13 +234,18 @@ pub(super) async fn one(
 pub(super) async fn register(
     Authenticated(app): Authenticated,
     Path((service, instance)): Path<(String, String)>,
+    options: WriteOptions,
     Idempotent(idempotency, body): Idempotent<Replacement>,
-) -> Result<Json<Registered>, Problem> {
+) -> Result<Representation, Problem> {
     let name = instance_name(service, instance)?;
     let mut body = registration(&name, &body)?;
     validate(&app, &mut body)?;
-    let entry = registry::register(app.coordinator().once(idempotency), &name, &body).await?;
-    Ok(Json(registered(name, entry, registry::ttl_seconds(&body))))
+    let entry = if options.is_plain() {
+        registry::register(app.coordinator().once(idempotency), &name, &body).await?
+    } else {
+        instance_write::replace(&app, &name, &options, &body).await?
+    };
+    Ok(represent(name, entry, &body))
 }
 
 /// Decodes a [`RegisterRequest`], or an [`Instance`] as `GET` returns it.
@@ -288,39 +294,11 @@ fn registration(name: &InstanceName, body: &Replacement) -> Result<RegisterReque
 pub(super) async fn update(
     Authenticated(app): Authenticated,
     Path((service, instance)): Path<(String, String)>,
+    options: WriteOptions,
     patch: MergePatch,
-) -> Result<Json<Registered>, Problem> {
+) -> Result<Representation, Problem> {
     let name = instance_name(service, instance)?;
-    update_instance(&app, name, |current| patch.apply(&current)).await.map(Json)
-}
-
-/// Replaces a registration with the result of `change`, atomically.
-async fn update_instance(
-    app: &App,
-    name: InstanceName,
-    change: impl Fn(RegisterRequest) -> Result<RegisterRequest, Problem>,
-) -> Result<Registered, Problem> {
-    let coordinator = app.coordinator();
-    let key = name.key();
-    for _ in 0..MAX_UPDATE_ATTEMPTS {
-        let store = coordinator.snapshot().await?;
-        coordinator.may_write(&store, &KeyRange::One(key.clone()))?;
-        let record = store.mvcc.get(&key).cloned().ok_or_else(|| name.not_found())?;
-        // The store copies what it changes for as long as a snapshot is held.
-        drop(store);
-        let current = registry::instance(&record).ok_or_else(|| name.not_found())?;
-        let mut new = change(registry::request_of(current.clone()))?;
-        validate(app, &mut new)?;
-        if let Some(entry) = registry::try_update(coordinator, &record, &current, &new).await? {
-            return Ok(registered(name, entry, registry::ttl_seconds(&new)));
-        }
-    }
-    let InstanceName { service, instance } = name;
-    let detail = format!(
-        "cannot update instance `{instance}` of service `{service}`: other clients keep changing \
-         it; retry"
-    );
-    Err(Problem::new(Code::Conflict, detail))
+    instance_write::update(&app, name, &options, &|current| patch.apply(&current)).await
 }
 
 impl From<RegistryError> for Problem {
@@ -373,7 +351,7 @@ async fn change_check_ttl(app: &App, name: &InstanceName, ttl_seconds: u64) -> R
         }
         Ok(request)
     };
-    update_instance(app, name.clone(), set_ttl).await.map(drop)
+    instance_write::update(app, name.clone(), &WriteOptions::default(), &set_ttl).await.map(drop)
 }
 
 /// Deregister an instance
@@ -387,10 +365,15 @@ async fn change_check_ttl(app: &App, name: &InstanceName, ttl_seconds: u64) -> R
 pub(super) async fn deregister(
     Authenticated(app): Authenticated,
     Path((service, instance)): Path<(String, String)>,
+    options: WriteOptions,
     Idempotent(idempotency, Body(_)): Idempotent<Body>,
 ) -> Result<Json<DeleteReply>, Problem> {
     let name = instance_name(service, instance)?;
-    let revision = registry::deregister(app.coordinator().once(idempotency), &name).await?;
+    let revision = if options.is_plain() {
+        registry::deregister(app.coordinator().once(idempotency), &name).await?
+    } else {
+        instance_write::deregister(&app, &name, &options).await?
+    };
     Ok(Json(DeleteReply { revision: revision.0, deleted: 1 }))
 }
 
@@ -466,16 +449,6 @@ fn change(event: &store::Event, tags: &[String]) -> Option<Event> {
     Some(watch::json(&names).named("delete"))
 }
 
-fn registered(
-    name: InstanceName,
-    entry: store::Registered,
-    ttl_seconds: Option<u64>,
-) -> Registered {
-    let lease = wire::attached(entry.lease);
-    let InstanceName { service, instance } = name;
-    Registered { service, instance, revision: entry.revision.0, ttl_seconds, lease }
-}
-
 fn instance_name(service: String, instance: String) -> Result<InstanceName, Problem> {
     Ok(InstanceName { service: name("service", service)?, instance: name("instance", instance)? })
 }
@@ -490,10 +463,4 @@ fn name(kind: &str, name: String) -> Result<String, Problem> {
          digits and . _ - : @"
     );
     Err(invalid(detail))
-}
-
-fn validate(app: &App, request: &mut RegisterRequest) -> Result<(), Problem> {
-    registry::validate(request).map_err(invalid)?;
-    let RegisterRequest { tags, meta, .. } = &*request;
-    app.check_len(tags.iter().chain(meta.keys()).chain(meta.values()).map(String::len).sum())
 }

@@ -1,7 +1,7 @@
-//! Updates a registration in place with compare-and-swap.
+//! Updates, replaces or removes a registration with compare-and-swap.
 //!
-//! **Invariant:** the instance keeps its lease unless its TTL changes, and its health status unless
-//! its HTTP, TCP or gRPC check is added or removed. An update is not a heartbeat.
+//! **Invariant:** an updated instance keeps its lease unless its TTL changes, and its health status
+//! unless its HTTP, TCP or gRPC check is added or removed. An update is not a heartbeat.
 
 use api::coordinator::InstanceStatus;
 use api::coordinator::latest::{CheckRequest, Instance, RegisterRequest};
@@ -9,11 +9,15 @@ use bytes::Bytes;
 use chassis::extract::decode_json;
 use serde_json::{Map, Value, json};
 
-use super::{RegistryError, is_probed, put_if, request_of, ttl_seconds};
+use super::{
+    InstanceName, RegistryError, authorize_spelling, encode, instance, is_probed, own_lease,
+    put_if, request_of, ttl_seconds, write_if,
+};
 use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure};
 use crate::store::{
-    Granted, KeyRange, LeaseId, Permission, PermissionKind, Record, Registered, Subject, TxnError,
+    Delete, Granted, KeyRange, LeaseId, Op, Permission, PermissionKind, Record, Registered,
+    Revision, Subject, TxnError,
 };
 
 /// Replaces the settings of `current`, which was read from `record`, with those in `new`. Returns
@@ -38,14 +42,7 @@ pub(crate) async fn try_update(
         Some(ttl_seconds) => Some(grant(coordinator, ttl_seconds).await?),
         None => Some(LeaseId::NONE),
     };
-    let revision = match put_if(&writer, key, record.mod_revision, value, new_lease).await {
-        Ok(revision) => revision,
-        // The new lease expired before it was attached.
-        Err(CommandError::Refused(TxnError::LeaseNotFound(_))) => None,
-        // The put may still be applied, so the new lease is left to expire.
-        Err(CommandError::Failed(failure)) => return Err(failure.into()),
-        Err(CommandError::Refused(error)) => return Err(RegistryError::Write(error)),
-    };
+    let revision = swapped(put_if(&writer, key, record.mod_revision, value, new_lease).await)?;
     match (new_lease, revision) {
         (Some(unused), None) => revoke_if_empty(coordinator, unused).await,
         // Without a TTL check, the old lease belongs to the client and not to the registration.
@@ -54,6 +51,58 @@ pub(crate) async fn try_update(
     }
     let lease = new_lease.unwrap_or(record.lease);
     Ok(revision.map(|revision| Registered { revision, lease }))
+}
+
+/// Registers an instance as [`register`](super::register) does, but with a new lease. Returns `None` if the key
+/// has changed since `record` was read.
+pub(crate) async fn try_replace(
+    coordinator: &Coordinator,
+    name: &InstanceName,
+    record: Option<&Record>,
+    new: &RegisterRequest,
+) -> Result<Option<Registered>, RegistryError> {
+    authorize_spelling(coordinator, &name.service).await?;
+    let writer = writer_for(coordinator, &name.key()).await?;
+    let current = record.and_then(instance);
+    let old_lease = own_lease(current.as_ref());
+    let lease = match ttl_seconds(new) {
+        Some(ttl_seconds) => grant(coordinator, ttl_seconds).await?,
+        None => LeaseId::NONE,
+    };
+    let expected = record.map_or(Revision(0), |record| record.mod_revision);
+    let value = encode(new, current).into();
+    let revision = swapped(put_if(&writer, name.key(), expected, value, Some(lease)).await)?;
+    revoke_if_empty(coordinator, if revision.is_some() { old_lease } else { lease }).await;
+    Ok(revision.map(|revision| Registered { revision, lease }))
+}
+
+/// Removes an instance. Returns `None` if the key has changed since `record` was read.
+pub(crate) async fn try_deregister(
+    coordinator: &Coordinator,
+    record: &Record,
+) -> Result<Option<Revision>, RegistryError> {
+    let key = record.key.to_bytes();
+    let writer = writer_for(coordinator, &key).await?;
+    let delete = Op::Delete(Delete { range: KeyRange::One(key.clone()), previous: false });
+    let revision = swapped(write_if(&writer, key, record.mod_revision, delete).await)?;
+    if revision.is_some() {
+        revoke_if_empty(coordinator, own_lease(instance(record).as_ref())).await;
+    }
+    Ok(revision)
+}
+
+/// Returns the revision of a compare-and-swap, or `None` if it should be retried.
+fn swapped(
+    result: Result<Option<Revision>, CommandError<TxnError>>,
+) -> Result<Option<Revision>, RegistryError> {
+    match result {
+        Ok(revision) => Ok(revision),
+        // The new lease expired before it was attached.
+        Err(CommandError::Refused(TxnError::LeaseNotFound(_))) => Ok(None),
+        // The write may still be applied, so a new lease is left to expire.
+        Err(CommandError::Failed(failure)) => Err(failure.into()),
+        Err(CommandError::Refused(error)) => Err(RegistryError::Write(error)),
+    }
 }
 
 /// Authorizes the update and returns the handle to write with.

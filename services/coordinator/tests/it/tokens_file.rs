@@ -149,9 +149,7 @@ async fn every_route_rejects_anonymous_client_with_and_without_users() {
             let path = pattern.replace(['{', '}'], "");
             for method in methods.as_object().unwrap().keys() {
                 let line = format!("{} {path}", method.to_uppercase());
-                // The native API would first reject these fields as unsupported options.
-                let body = if path.starts_with("/v1/") { &json!({}) } else { &body };
-                let response = send(&server, "", &line, body).await;
+                let response = send(&server, "", &line, &body).await;
                 let is_rejected = if path.starts_with("/v3/") {
                     response.status == 400 && response.text().contains("user name is empty")
                 } else {

@@ -7,6 +7,7 @@ use axum::extract::State;
 use chassis::extract::{Json, MergePatch, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
+use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get};
 use http::StatusCode;
 
@@ -61,12 +62,12 @@ pub(super) async fn list(
 pub(super) async fn get_one(
     State(methods): State<Registry<MethodSpec>>,
     Path(name): Path<Name>,
-) -> Result<Json<MethodView>, Problem> {
+) -> Result<Representation, Problem> {
     if let Some(builtin) = Builtin::find(name.as_str()) {
-        return Ok(Json(built_in(builtin)));
+        return Ok(represent(built_in(builtin)));
     }
     let spec = get_document(&methods, &name, not_found).await?;
-    Ok(Json(registered(name.into(), spec)))
+    Ok(represent(registered(name.into(), spec)))
 }
 
 /// Register or replace an RPC method
@@ -96,12 +97,13 @@ pub(super) async fn get_one(
 pub(super) async fn put(
     State(methods): State<Registry<MethodSpec>>,
     Path(name): Path<Name>,
+    options: WriteOptions,
     body: Replacement,
-) -> Result<(StatusCode, Json<MethodView>), Problem> {
+) -> Result<Representation, Problem> {
     reject_built_in(&name)?;
     let spec: MethodSpec = body.settings(&[("name", name.as_str())], &["built_in", "summary"])?;
-    let status = methods.put(&name, &spec).await?.into();
-    Ok((status, Json(registered(name.into(), spec))))
+    let status = methods.put(&name, &spec, &options).await?.into();
+    Ok(represent(registered(name.into(), spec)).with_status(status))
 }
 
 /// Update an RPC method
@@ -131,12 +133,14 @@ pub(super) async fn put(
 pub(super) async fn patch(
     State(methods): State<Registry<MethodSpec>>,
     Path(name): Path<Name>,
+    options: WriteOptions,
     patch: MergePatch,
-) -> Result<Json<MethodView>, Problem> {
+) -> Result<Representation, Problem> {
     reject_built_in(&name)?;
-    let update = Update { patch: &patch, replaced: &[], initial: None };
-    let (_, spec) = methods.update(&name, &update).await?.ok_or_else(|| not_found(&name))?;
-    Ok(Json(registered(name.into(), spec)))
+    let update = Update { patch: Some(&patch), replaced: &[], initial: None };
+    let (_, spec) =
+        methods.update(&name, &update, &options).await?.ok_or_else(|| not_found(&name))?;
+    Ok(represent(registered(name.into(), spec)))
 }
 
 /// Delete an RPC method
@@ -157,9 +161,10 @@ pub(super) async fn patch(
 pub(super) async fn delete(
     State(methods): State<Registry<MethodSpec>>,
     Path(name): Path<Name>,
+    options: WriteOptions,
 ) -> Result<StatusCode, Problem> {
     reject_built_in(&name)?;
-    delete_document(&methods, &name, not_found).await
+    delete_document(&methods, &name, &options, not_found).await
 }
 
 pub(super) fn reject_built_in(name: &Name) -> Result<(), Problem> {
@@ -173,6 +178,11 @@ pub(super) fn reject_built_in(name: &Name) -> Result<(), Problem> {
 fn not_found(name: &Name) -> Problem {
     let detail = format!("method {name} not found; list the methods with GET /v1/methods");
     Problem::new(Code::MethodNotFound, detail)
+}
+
+fn represent(view: MethodView) -> Representation {
+    let tag = ETag::of(&view.spec);
+    Representation::new(view, tag)
 }
 
 fn built_in(builtin: Builtin) -> MethodView {

@@ -16,12 +16,13 @@ use axum::Router;
 use axum::extract::FromRef;
 use chassis::clock::Clock;
 use chassis::problem::Problem;
+use chassis::resource::WriteOptions;
 use client::etcd::Services;
 use http::StatusCode;
 use tokio::sync::watch;
 use utoipa::OpenApi;
 
-use self::openapi::ForGenerators;
+use self::openapi::{ForGenerators, Resources};
 use crate::availability::Availability;
 use crate::gateway::Gateway;
 use crate::routing::registry::{Document, Registry};
@@ -92,9 +93,10 @@ async fn get_document<T: Document>(
 async fn delete_document<T: Document>(
     registry: &Registry<T>,
     name: &Name,
+    options: &WriteOptions,
     missing: fn(&Name) -> Problem,
 ) -> Result<StatusCode, Problem> {
-    if registry.delete(name.as_str()).await? {
+    if registry.delete_if(name, options).await? {
         Ok(StatusCode::NO_CONTENT)
     } else {
         Err(missing(name))
@@ -116,7 +118,7 @@ async fn delete_document<T: Document>(
         (name = "rpc", description = "Synchronous and asynchronous RPC calls, and method registration"),
         (name = "upstreams", description = "Endpoint health, service discovery and availability"),
     ),
-    modifiers(&ForGenerators),
+    modifiers(&ForGenerators, &Resources),
     components(schemas(AvailabilityList, MethodList, RouteList, ServiceList, UpstreamList)),
     paths(
         rpc::call,

@@ -1,8 +1,17 @@
-//! Corrections of the derived OpenAPI schemas, which client generators need.
+//! Additions to the derived OpenAPI document, and the corrections that client generators need.
 
 use serde_json::json;
 use utoipa::Modify;
 use utoipa::openapi::{OpenApi, RefOr, Schema};
+
+/// Declares the preconditions and the dry runs of routes and methods.
+pub(super) struct Resources;
+
+impl Modify for Resources {
+    fn modify(&self, document: &mut OpenApi) {
+        chassis::resource::describe(document, &[api::gateway::ROUTE, api::gateway::METHOD]);
+    }
+}
 
 pub(super) struct ForGenerators;
 

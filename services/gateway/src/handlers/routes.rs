@@ -11,6 +11,7 @@ use axum::extract::State;
 use chassis::extract::{Json, MergePatch, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
+use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get};
 use http::{HeaderMap, StatusCode};
 
@@ -75,13 +76,13 @@ pub(super) async fn get_one(
     State(routes): State<Registry<RouteSpec>>,
     State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
-) -> Result<Json<RouteView>, Problem> {
+) -> Result<Representation, Problem> {
     let in_file = file.0.borrow().routes.get(name.as_str()).cloned();
     let (source, spec) = match in_file {
         Some(spec) => (RouteSource::File, spec),
         None => (RouteSource::Coordinator, get_document(&routes, &name, not_found).await?),
     };
-    Ok(Json(RouteView::new(name, source, spec)))
+    Ok(represent(name, source, spec))
 }
 
 /// Create or replace a route
@@ -120,20 +121,21 @@ pub(super) async fn put(
     State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
     headers: HeaderMap,
+    options: WriteOptions,
     body: Replacement,
-) -> Result<(StatusCode, Json<RouteView>), Problem> {
+) -> Result<Representation, Problem> {
     let identity = [("name", name.as_str())];
     let spec: RouteSpec = body.settings(&identity, &["source"])?;
     file.reject_if_defined(&name)?;
     let replaced = replaced_fields(&headers)?;
     let (outcome, spec) = if replaced.is_empty() {
-        (routes.put(&name, &spec).await?, spec)
+        (routes.put(&name, &spec, &options).await?, spec)
     } else {
         let patch = MergePatch::new(body.settings(&identity, &["source"])?);
-        let update = Update { patch: &patch, replaced: &replaced, initial: Some(&spec) };
-        routes.update(&name, &update).await?.ok_or_else(|| not_found(&name))?
+        let update = Update { patch: Some(&patch), replaced: &replaced, initial: Some(&spec) };
+        routes.update(&name, &update, &options).await?.ok_or_else(|| not_found(&name))?
     };
-    Ok((outcome.into(), Json(RouteView::new(name, RouteSource::Coordinator, spec))))
+    Ok(represent(name, RouteSource::Coordinator, spec).with_status(outcome.into()))
 }
 
 /// Update a route
@@ -169,12 +171,15 @@ pub(super) async fn patch(
     State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
     headers: HeaderMap,
+    options: WriteOptions,
     patch: MergePatch,
-) -> Result<Json<RouteView>, Problem> {
+) -> Result<Representation, Problem> {
     file.reject_if_defined(&name)?;
-    let update = Update { patch: &patch, replaced: &replaced_fields(&headers)?, initial: None };
-    let (_, spec) = routes.update(&name, &update).await?.ok_or_else(|| not_found(&name))?;
-    Ok(Json(RouteView::new(name, RouteSource::Coordinator, spec)))
+    let update =
+        Update { patch: Some(&patch), replaced: &replaced_fields(&headers)?, initial: None };
+    let (_, spec) =
+        routes.update(&name, &update, &options).await?.ok_or_else(|| not_found(&name))?;
+    Ok(represent(name, RouteSource::Coordinator, spec))
 }
 
 /// Delete a route
@@ -196,9 +201,10 @@ pub(super) async fn delete(
     State(routes): State<Registry<RouteSpec>>,
     State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
+    options: WriteOptions,
 ) -> Result<StatusCode, Problem> {
     file.reject_if_defined(&name)?;
-    delete_document(&routes, &name, not_found).await
+    delete_document(&routes, &name, &options, not_found).await
 }
 
 impl RoutesFileWatch {
@@ -225,6 +231,11 @@ fn replaced_fields(headers: &HeaderMap) -> Result<Vec<&str>, Problem> {
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
     Ok(fields)
+}
+
+fn represent(name: Name, source: RouteSource, spec: RouteSpec) -> Representation {
+    let tag = ETag::of(&spec);
+    Representation::new(RouteView::new(name, source, spec), tag)
 }
 
 fn not_found(name: &Name) -> Problem {

@@ -17,6 +17,7 @@ use api::problem::Code;
 use api::unknown_fields::{UnknownField, WithUnknownFields};
 use chassis::extract::{MergePatch, decode_json};
 use chassis::problem::Problem;
+use chassis::resource::{ETag, WriteOptions};
 use client::Outcome;
 use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, TxnOp, TxnRequest};
 use http::StatusCode;
@@ -274,13 +275,23 @@ impl<T: Document> Registry<T> {
     }
 
     /// Stores a document. It is durable and visible on this gateway when this returns.
-    pub(crate) async fn put(&self, name: &Name, document: &T) -> Result<PutOutcome, RegistryError> {
+    pub(crate) async fn put(
+        &self,
+        name: &Name,
+        document: &T,
+        options: &WriteOptions,
+    ) -> Result<PutOutcome, Problem> {
         document.check_new(self.features).map_err(RegistryError::Invalid)?;
+        if !options.is_plain() {
+            let update = Update { patch: None, replaced: &[], initial: Some(document) };
+            let written = self.update(name, &update, options).await?;
+            return Ok(written.map_or(PutOutcome::Created, |(outcome, _)| outcome));
+        }
         let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
         let documents = self.loaded().await?;
         let existed = documents.entries.contains_key(name.as_str());
         if !existed && documents.entries.len() >= MAX_DOCUMENTS {
-            return Err(RegistryError::TooMany);
+            return Err(RegistryError::TooMany.into());
         }
         let request = PutRequest::new(self.key(name), T::to_stored(json!(document)).to_string());
         let header = etcd.put(&request).await.map_err(write_error)?;
@@ -305,17 +316,21 @@ impl<T: Document> Registry<T> {
     }
 
     /// Applies a change atomically and returns the result, or `None` if the document does not exist
-    /// and the change cannot create it. After a concurrent write, the change is applied again to the
-    /// new version.
+    /// and the change cannot create it. After a concurrent write, the preconditions are checked and the
+    /// change is applied again.
     pub(crate) async fn update(
         &self,
         name: &Name,
         update: &Update<'_, T>,
-    ) -> Result<Option<(PutOutcome, T)>, RegistryError> {
+        options: &WriteOptions,
+    ) -> Result<Option<(PutOutcome, T)>, Problem> {
         let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
         let key = self.key(name);
         for _ in 0..PATCH_ATTEMPTS {
             let stored = etcd.get(key.as_bytes()).await.map_err(not_applied)?;
+            if stored.is_some() || options.may_create() {
+                options.check(stored.as_ref().map(|stored| stored_tag::<T>(&stored.value)))?;
+            }
             let (outcome, (document, json)) = match (&stored, update.initial) {
                 (Some(stored), _) => (PutOutcome::Replaced, update.apply(&stored.value)?),
                 (None, Some(initial)) => (PutOutcome::Created, (initial.clone(), json!(initial))),
@@ -323,22 +338,44 @@ impl<T: Document> Registry<T> {
             };
             document.check_new(self.features).map_err(RegistryError::Invalid)?;
             if stored.is_none() && self.loaded().await?.entries.len() >= MAX_DOCUMENTS {
-                return Err(RegistryError::TooMany);
+                return Err(RegistryError::TooMany.into());
+            }
+            if options.is_dry_run() {
+                return Ok(Some((outcome, document)));
             }
             let revision = stored.map_or(0, |stored| stored.mod_revision);
             let put = PutRequest::new(key.as_str(), T::to_stored(json).to_string());
-            let request = TxnRequest {
-                compare: vec![Compare::unchanged(key.as_str(), revision)],
-                success: vec![TxnOp::Put(put)],
-                failure: Vec::new(),
-            };
-            let reply = etcd.txn(&request).await.map_err(write_error)?;
-            if reply.succeeded {
-                self.wait_until_visible(reply.header.revision).await;
+            if let Some(revision) = swap(etcd, &key, revision, TxnOp::Put(put)).await? {
+                self.wait_until_visible(revision).await;
                 return Ok(Some((outcome, document)));
             }
         }
-        Err(RegistryError::Contended)
+        Err(RegistryError::Contended.into())
+    }
+
+    /// Like [`Self::delete`], if the document satisfies the preconditions.
+    pub(crate) async fn delete_if(
+        &self,
+        name: &Name,
+        options: &WriteOptions,
+    ) -> Result<bool, Problem> {
+        if options.is_plain() {
+            return Ok(self.delete(name.as_str()).await?);
+        }
+        let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
+        let key = self.key(name);
+        for _ in 0..PATCH_ATTEMPTS {
+            let Some(stored) = etcd.get(key.as_bytes()).await.map_err(not_applied)? else {
+                return Ok(false);
+            };
+            options.check(Some(stored_tag::<T>(&stored.value)))?;
+            let delete = TxnOp::Delete(DeleteRequest::key(key.clone()));
+            if let Some(revision) = swap(etcd, &key, stored.mod_revision, delete).await? {
+                self.wait_until_visible(revision).await;
+                return Ok(true);
+            }
+        }
+        Err(RegistryError::Contended.into())
     }
 
     /// Deletes a document. Returns false if it did not exist.
@@ -418,7 +455,8 @@ impl<T: Document> Draft<T> {
 
 /// A change to some fields of a document.
 pub(crate) struct Update<'a, T> {
-    pub patch: &'a MergePatch,
+    /// `None` replaces the document with `initial`.
+    pub patch: Option<&'a MergePatch>,
     /// The top-level fields that `patch` replaces. It is merged into the others.
     pub replaced: &'a [&'a str],
     /// The document to create if there is none.
@@ -431,17 +469,43 @@ impl<T: Document> Update<'_, T> {
     fn apply(&self, stored: &[u8]) -> Result<(T, Value), RegistryError> {
         let json = parse_json(stored).map(T::from_stored);
         let mut fields = json.iter().filter_map(Value::as_object).flat_map(Map::keys);
-        let keeps_nothing = fields.all(|field| self.replaced.contains(&field.as_str()));
+        let keeps_nothing =
+            self.patch.is_none() || fields.all(|field| self.replaced.contains(&field.as_str()));
         if keeps_nothing && let Some(initial) = self.initial {
             // This also repairs a document that cannot be decoded.
             return Ok((initial.clone(), json!(initial)));
         }
         let json = json.map_err(RegistryError::Undecodable)?;
         let current = decode::<T>(json.clone()).map_err(RegistryError::Undecodable)?.into_known();
-        let patch = merge_patch::replacing(&json!(current), self.patch.document(), self.replaced);
+        let Some(patch) = self.patch else { return Ok((current, json)) };
+        let patch = merge_patch::replacing(&json!(current), patch.document(), self.replaced);
         let patch = MergePatch::new(patch);
         let document = patch.apply(&current).map_err(RegistryError::Patch)?;
         Ok((document, patch.apply(&json).map_err(RegistryError::Patch)?))
+    }
+}
+
+/// Executes `write` if `key` still has the mod revision `expected`, and then returns the new revision.
+async fn swap(
+    etcd: &Etcd,
+    key: &str,
+    expected: i64,
+    write: TxnOp,
+) -> Result<Option<i64>, RegistryError> {
+    let request = TxnRequest {
+        compare: vec![Compare::unchanged(key, expected)],
+        success: vec![write],
+        failure: Vec::new(),
+    };
+    let reply = etcd.txn(&request).await.map_err(write_error)?;
+    Ok(reply.succeeded.then_some(reply.header.revision))
+}
+
+/// Returns the tag of a stored document. That of an invalid one matches no response.
+fn stored_tag<T: Document>(stored: &[u8]) -> ETag {
+    match parse_json(stored).map(T::from_stored).and_then(decode::<T>) {
+        Ok(document) => ETag::of(&document.into_known()),
+        Err(error) => ETag::of(&error),
     }
 }
 

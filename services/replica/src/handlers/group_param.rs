@@ -43,7 +43,7 @@ pub(super) async fn route_to_group(
     let reply = send(Call::new(&replica, &parts), groups, group, body).await?;
     let mut response = Response::new(Body::empty());
     *response.status_mut() = reply.status;
-    for name in [header::CONTENT_TYPE, header::CACHE_CONTROL, UNBUFFERED, NODE] {
+    for name in [header::CONTENT_TYPE, header::CACHE_CONTROL, header::ETAG, UNBUFFERED, NODE] {
         if let Some(value) = reply.headers.get(&name) {
             response.headers_mut().insert(name, value.clone());
         }

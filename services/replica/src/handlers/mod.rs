@@ -87,6 +87,7 @@ pub(crate) fn peer(
 pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
     openapi::complete(&mut document);
+    chassis::resource::describe(&mut document, &[api::replica::COPY_LIMIT]);
     document.merge(chassis::safe_to_stop::openapi());
     document.merge(chassis::connections::openapi());
     document.merge(chassis::archive_status::openapi());
@@ -130,6 +131,7 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         replication::discarded,
         copy_limit::get_copy_limit,
         copy_limit::set_copy_limit,
+        copy_limit::update_copy_limit,
         copy_limit::reset_copy_limit,
         verify::verify,
         digest::digest,

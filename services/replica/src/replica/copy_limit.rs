@@ -6,12 +6,12 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use replication::AckLevel;
 use replication::command::{Change, Space};
+use replication::{AckLevel, Position};
 
 use super::ReplicaHandle;
 use crate::view::View;
-use crate::write::{Action, Write, WriteError};
+use crate::write::{Action, Condition, Write, WriteError};
 
 fn key() -> Bytes {
     Space::Slots.key(b"copy-limit")
@@ -19,15 +19,21 @@ fn key() -> Bytes {
 
 /// Returns the override in MiB/s, if there is one.
 pub(crate) fn stored(view: &View) -> Option<u64> {
-    let (record, _) = view.get(&key()).ok()?;
-    postcard::from_bytes(&record?.value).ok()
+    stored_with_version(view).map(|(limit, _)| limit)
+}
+
+/// Returns the override in MiB/s with the version of its record, if there is one.
+pub(crate) fn stored_with_version(view: &View) -> Option<(u64, Position)> {
+    let record = view.get(&key()).ok()?.0?;
+    Some((postcard::from_bytes(&record.value).ok()?, record.version))
 }
 
 impl ReplicaHandle {
-    /// Sets or removes the override, on the primary.
+    /// Sets or removes the override, on the primary, if its record satisfies `condition`.
     pub(crate) async fn set_copy_limit(
         &self,
         mib_per_second: Option<u64>,
+        condition: Option<Condition>,
         deadline: Instant,
     ) -> Result<(), WriteError> {
         let change = match mib_per_second {
@@ -39,7 +45,7 @@ impl ReplicaHandle {
             None => Change::Delete { key: key() },
         };
         let write = Write {
-            compares: Vec::new(),
+            compares: condition.into_iter().map(|condition| (key(), condition)).collect(),
             action: Action::Apply(vec![change]),
             request: None,
             ack: AckLevel::Quorum,

@@ -417,6 +417,7 @@ fn start_command(node: NodeId, members: &MemberList) -> String {
         transfer,
         super::copy_limit::show,
         super::copy_limit::set,
+        super::copy_limit::update,
         super::copy_limit::reset
     ),
     components(schemas(GroupStatusList, Cluster)),

@@ -6,14 +6,42 @@ use api::broker::{COPY_LIMIT, CopyLimitRequest, CopyLimitResponse, MAX_COPY_MIB_
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
-use chassis::extract::Json;
+use broker_core::handlers::resource::{self, Command, Resource};
+use chassis::extract::{MergePatch, Replacement};
 use chassis::problem::Problem;
+use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get};
+use messaging::catalog::Catalog;
 
 use super::invalid;
 
 pub(super) fn router() -> Router<Arc<Broker>> {
-    Router::new().route(COPY_LIMIT, get(show).or_put(set).or_delete(reset))
+    Router::new().route(COPY_LIMIT, get(show).or_put(set).or_patch(update).or_delete(reset))
+}
+
+/// The document to which a patch applies.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Override {
+    mib_per_second: Option<u64>,
+}
+
+struct CopyLimit;
+
+impl Resource for CopyLimit {
+    fn describe(&self, broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem> {
+        Ok(Representation::new(broker.cluster.copy_limit(catalog), ETag::of(&catalog.copy_limit())))
+    }
+}
+
+fn command(request: CopyLimitRequest) -> Result<Command, Problem> {
+    let limit = request.mib_per_second;
+    if !(1..=MAX_COPY_MIB_PER_SECOND).contains(&limit) {
+        return Err(invalid(format!(
+            "`mib_per_second` is {limit}, but must be 1 to {MAX_COPY_MIB_PER_SECOND}"
+        )));
+    }
+    Ok(Command::CopyLimit(Some(limit)))
 }
 
 /// Get the copy limit
@@ -22,11 +50,9 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 #[utoipa::path(get, path = "/v1/cluster/copy-limit", tag = "cluster",
     operation_id = "get_copy_limit",
     responses((status = 200, body = CopyLimitResponse, description = "The limit.")))]
-pub(super) async fn show(
-    State(broker): State<Arc<Broker>>,
-) -> Result<Json<CopyLimitResponse>, Problem> {
+pub(super) async fn show(State(broker): State<Arc<Broker>>) -> Result<Representation, Problem> {
     let catalog = broker.node.current_catalog().await?;
-    Ok(Json(broker.cluster.copy_limit(&catalog)))
+    CopyLimit.describe(&broker, &catalog)
 }
 
 /// Set the copy limit
@@ -41,15 +67,38 @@ pub(super) async fn show(
         (status = 409, description = "`conflict`: a broker runs an older release.")))]
 pub(super) async fn set(
     State(broker): State<Arc<Broker>>,
-    Json(request): Json<CopyLimitRequest>,
-) -> Result<Json<CopyLimitResponse>, Problem> {
-    let limit = request.mib_per_second;
-    if !(1..=MAX_COPY_MIB_PER_SECOND).contains(&limit) {
-        return Err(invalid(format!(
-            "`mib_per_second` is {limit}, but must be 1 to {MAX_COPY_MIB_PER_SECOND}"
-        )));
-    }
-    Ok(Json(broker.cluster.set_copy_limit(Some(limit)).await?))
+    options: WriteOptions,
+    body: Replacement,
+) -> Result<Representation, Problem> {
+    let command = command(body.settings(&[], &["configured_mib_per_second", "overridden"])?)?;
+    resource::put(&broker, &options, &CopyLimit, command).await
+}
+
+/// Update the copy limit
+///
+/// Applies a JSON merge patch (RFC 7396). `null` resets the limit, as `DELETE` does.
+#[utoipa::path(patch, path = "/v1/cluster/copy-limit", tag = "cluster",
+    operation_id = "update_copy_limit",
+    request_body(content = Object, content_type = "application/merge-patch+json",
+        description = "The fields of `CopyLimitRequest` to change.",
+        example = json!({"mib_per_second": 64})),
+    responses(
+        (status = 200, body = CopyLimitResponse, description = "The new limit."),
+        (status = 400, description = "`invalid-request`: the limit is out of range."),
+        (status = 409, description = "`conflict`: a broker runs an older release.")))]
+pub(super) async fn update(
+    State(broker): State<Arc<Broker>>,
+    options: WriteOptions,
+    patch: MergePatch,
+) -> Result<Representation, Problem> {
+    let edit = |catalog: &Catalog| {
+        let patched = patch.apply(&Override { mib_per_second: catalog.copy_limit() })?;
+        match patched.mib_per_second {
+            Some(limit) => Ok(command(CopyLimitRequest::new(limit))?.into()),
+            None => Ok(Command::CopyLimit(None).into()),
+        }
+    };
+    resource::update(&broker, &options, &CopyLimit, &edit).await
 }
 
 /// Reset the copy limit
@@ -60,6 +109,7 @@ pub(super) async fn set(
     responses((status = 200, body = CopyLimitResponse, description = "The configured limit.")))]
 pub(super) async fn reset(
     State(broker): State<Arc<Broker>>,
-) -> Result<Json<CopyLimitResponse>, Problem> {
-    Ok(Json(broker.cluster.set_copy_limit(None).await?))
+    options: WriteOptions,
+) -> Result<Representation, Problem> {
+    resource::put(&broker, &options, &CopyLimit, Command::CopyLimit(None)).await
 }

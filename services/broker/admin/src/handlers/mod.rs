@@ -71,6 +71,7 @@ pub fn openapi() -> OpenApi {
     document.merge(snapshot::Api::openapi());
     document.merge(archive::Api::openapi());
     document.merge(archive_status::openapi());
+    chassis::resource::describe(&mut document, &[api::broker::COPY_LIMIT]);
     document
 }
 

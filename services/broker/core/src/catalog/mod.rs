@@ -5,6 +5,7 @@
 //! `configure`.
 
 pub(crate) mod configure;
+mod guarded;
 pub(crate) mod pending_moves;
 mod queue_deletion;
 mod queue_type;
@@ -40,6 +41,7 @@ pub use queue_type::{FIFO_SUFFIX, check_queue_type};
 pub use queues::QueueDefinition;
 pub use topics::{supports_definitions, try_definition};
 
+pub(crate) use guarded::{CatalogRead, GuardedWrite};
 pub(crate) use queue_deletion::{await_dead_letters, delete_queues, delete_retired, remove_queues};
 pub(crate) use sequencer::CatalogWrite;
 
@@ -177,12 +179,7 @@ impl CatalogAdmin {
                 self.node.current_directory().await?;
             }
             let applied = applied?;
-            let partitions = match &write.command {
-                CatalogCommand::DeleteTopic { name } => {
-                    before.topics().get(name).map_or(0, |topic| topic.partitions.len())
-                }
-                _ => 0,
-            };
+            let partitions = deleted_partitions(&before, &write.command);
             self.wait_for_directory(applied.revision, partitions).await?;
             self.configure_groups(&write.command, applied.revision).await.map_err(incomplete)?;
             Ok(applied.changed)
@@ -279,6 +276,12 @@ impl CatalogAdmin {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns the number of partitions that `command` deletes from `catalog`.
+fn deleted_partitions(catalog: &Catalog, command: &CatalogCommand) -> usize {
+    let CatalogCommand::DeleteTopic { name } = command else { return 0 };
+    catalog.topics().get(name).map_or(0, |topic| topic.partitions.len())
 }
 
 /// Converts the error of a group that has not applied a committed change.

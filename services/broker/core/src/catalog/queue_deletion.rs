@@ -18,24 +18,29 @@ use crate::error::AdminError;
 use crate::node::{Node, require_version};
 
 impl CatalogAdmin {
-    /// Deletes a queue at an operator's request. A queue that has lost its quorum may never move its dead
-    /// letters, so it is not retired.
+    /// Deletes a queue at an operator's request.
     pub(super) fn delete_queue(&self, name: Name) -> BoxFuture<'_, Result<Changed, AdminError>> {
         Box::pin(async move {
-            let directory = self.node.current_directory().await?;
-            if let Some(queue) = directory.queues.get(&name)
-                && queue.has_dead_letter_target()
-                && !queue.is_retired()
-                && self.node.supports(OutboxCommand::VERSION).await
-                && self.has_quorum(queue).await
-            {
-                delete_queues(&self.node, vec![(name, queue.id())]).await?;
-                await_dead_letters(&self.node, queue.id()).await;
+            if let Some(group) = self.group_to_retire(&name).await? {
+                delete_queues(&self.node, vec![(name, group)]).await?;
+                await_dead_letters(&self.node, group).await;
                 return Ok(Changed::Deleted);
             }
             let command = CatalogCommand::DeleteQueue { name };
             self.commit(CatalogWrite { command, expected: None }).await
         })
+    }
+
+    /// Returns the group of a queue if its deletion must retire it. A queue that has lost its quorum may never
+    /// move its dead letters, so it is not retired.
+    pub(super) async fn group_to_retire(&self, name: &Name) -> Result<Option<GroupId>, AdminError> {
+        let directory = self.node.current_directory().await?;
+        let Some(queue) = directory.queues.get(name) else { return Ok(None) };
+        let must_retire = queue.has_dead_letter_target()
+            && !queue.is_retired()
+            && self.node.supports(OutboxCommand::VERSION).await
+            && self.has_quorum(queue).await;
+        Ok(must_retire.then(|| queue.id()))
     }
 
     /// Returns true if a majority of the queue's replicas is healthy, or if its leader responds anyway.

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use api::problem::Code;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use messaging::catalog::{
-    Catalog, CatalogCommand, CatalogRejection, Changed, QueueChange, ReplicationFactor,
-};
+use messaging::catalog::{Catalog, CatalogCommand, Changed, QueueChange, ReplicationFactor};
 use messaging::config::QueueConfig;
 use messaging::frame::{self, Records};
 use messaging::ids::{Millis, Name};
 use messaging::queue::QueueOptions;
 
 use super::configure::ConfigureQueue;
-use super::{CatalogAdmin, MAX_UPDATE_ATTEMPTS, check_name, check_queue_type, incomplete};
+use super::{CatalogAdmin, check_name, check_queue_type, incomplete};
 use crate::error::{AdminError, Rejection};
 use crate::node::require_version;
 
@@ -64,25 +62,6 @@ impl QueueDefinition {
 }
 
 impl CatalogAdmin {
-    /// Atomically creates or updates a queue, and waits until it has the new settings.
-    ///
-    /// `edit` builds the definition from a linearizable read of the catalog. It runs again if the
-    /// queue changes concurrently.
-    pub async fn define_queue<E: From<AdminError>>(
-        &self,
-        mut edit: impl FnMut(&Catalog) -> Result<QueueDefinition, E>,
-    ) -> Result<Changed, E> {
-        for _ in 0..MAX_UPDATE_ATTEMPTS {
-            let catalog = self.node.current_catalog().await?;
-            let definition = edit(&catalog)?;
-            match self.commit_queue(&catalog, &definition).await {
-                Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {}
-                outcome => return Ok(outcome?),
-            }
-        }
-        Err(AdminError::Stale.into())
-    }
-
     /// Applies a definition unless its queue has changed since `catalog`, and waits until the queue has
     /// the new settings.
     pub(crate) fn commit_queue<'a>(

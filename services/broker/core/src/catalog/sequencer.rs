@@ -261,7 +261,7 @@ impl CatalogAdmin {
 }
 
 /// Resolves shortly after `leader` has lost its leadership.
-async fn replaced(mut leadership: watch::Receiver<Leadership>, leader: NodeId) {
+pub(super) async fn replaced(mut leadership: watch::Receiver<Leadership>, leader: NodeId) {
     // An error means that the catalog has stopped, which also ends the wait.
     let _ = leadership.wait_for(|current| current.leader != Some(leader)).await;
     tokio::time::sleep(REPLACED_LEADER_GRACE).await;

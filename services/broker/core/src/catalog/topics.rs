@@ -71,7 +71,7 @@ impl CatalogAdmin {
     }
 
     /// Fails with [`AdminError::Stale`] if the topic has changed since `catalog` was read.
-    fn commit_definition<'a>(
+    pub(crate) fn commit_definition<'a>(
         &'a self,
         catalog: &'a Catalog,
         definition: &'a TopicDefinition,

@@ -1,7 +1,9 @@
 //! The routes of the peer listener, and the parts of handlers that all HTTP APIs share.
 
+mod command;
 pub mod params;
 pub(crate) mod peers;
+pub mod resource;
 pub mod retry_key;
 
 use http::{Extensions, HeaderMap, Uri};

@@ -15,7 +15,7 @@ use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::QueueMachine;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct QueueStats {
     pub messages: u64,
     pub bytes: u64,

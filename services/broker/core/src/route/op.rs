@@ -151,6 +151,7 @@ pub(crate) enum OpKind {
     QueueKeyReuse,
     PartitionKeyReuse,
     DeadLetterSources,
+    WriteCatalogGuarded,
 }
 
 /// The replica that can execute an operation.

@@ -11,13 +11,14 @@ use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
-use broker_core::error::{AdminError, MessageError};
+use broker_core::error::{MessageError, NotFound};
 use broker_core::handlers::params::ExtendedName;
-use broker_core::live::capture::check_command;
+use broker_core::handlers::resource::{self, Command, Resource};
 use chassis::Caller;
-use chassis::extract::{Json, Path, Query, Replacement, decode_json};
+use chassis::extract::{Json, MergePatch, Path, Query, Replacement, decode_json};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
+use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get};
 use http::StatusCode;
 use messaging::capture::{Capture, CaptureCommand, CaptureTarget};
@@ -30,7 +31,6 @@ use utoipa::ToSchema;
 
 use super::lists::PrefixQuery;
 use super::params::{QueueParam, TopicParam};
-use super::put_status;
 use super::settings::invalid;
 
 pub(super) const TOPIC_CAPTURE: &str = "/v1/topics/{topic}/capture";
@@ -39,8 +39,20 @@ pub(super) const CAPTURES: &str = "/v1/live/captures";
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
-        .route(TOPIC_CAPTURE, get(show_of_topic).or_put(put_of_topic).or_delete(delete_of_topic))
-        .route(QUEUE_CAPTURE, get(show_of_queue).or_put(put_of_queue).or_delete(delete_of_queue))
+        .route(
+            TOPIC_CAPTURE,
+            get(show_of_topic)
+                .or_put(put_of_topic)
+                .or_patch(patch_of_topic)
+                .or_delete(delete_of_topic),
+        )
+        .route(
+            QUEUE_CAPTURE,
+            get(show_of_queue)
+                .or_put(put_of_queue)
+                .or_patch(patch_of_queue)
+                .or_delete(delete_of_queue),
+        )
         .route(CAPTURES, get(list))
 }
 
@@ -112,7 +124,32 @@ struct CaptureList {
     captures: Vec<CaptureResponse>,
 }
 
-type PutResult = Result<(StatusCode, Json<CaptureResponse>), Problem>;
+struct CaptureResource<'a>(&'a CaptureTarget);
+
+impl Resource for CaptureResource<'_> {
+    fn describe(&self, _broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem> {
+        Ok(represent(self.0, stored(catalog, self.0)?))
+    }
+}
+
+fn stored<'a>(catalog: &'a Catalog, target: &CaptureTarget) -> Result<&'a Capture, Problem> {
+    match target {
+        CaptureTarget::Topic(name) if !catalog.topics().contains_key(name) => {
+            Err(NotFound::Topic(name.clone()).into())
+        }
+        CaptureTarget::Queue(name) if !catalog.queues().contains_key(name) => {
+            Err(NotFound::Queue(name.clone()).into())
+        }
+        _ => Ok(catalog.captures().get(target).ok_or_else(|| no_capture(target))?),
+    }
+}
+
+fn represent(target: &CaptureTarget, capture: &Capture) -> Representation {
+    Representation::new(
+        CaptureResponse::new(target, capture),
+        ETag::of(&CaptureSettings::of(capture)),
+    )
+}
 
 /// Set the capture of a topic
 ///
@@ -131,9 +168,10 @@ async fn put_of_topic(
     State(broker): State<Arc<Broker>>,
     caller: Caller,
     Path(topic): Path<Name>,
+    options: WriteOptions,
     body: Replacement,
-) -> PutResult {
-    put(&broker, &caller, CaptureTarget::Topic(topic), &body).await
+) -> Result<Representation, Problem> {
+    put(&broker, &caller, CaptureTarget::Topic(topic), &options, &body).await
 }
 
 /// Set the capture of a queue
@@ -153,22 +191,82 @@ async fn put_of_queue(
     State(broker): State<Arc<Broker>>,
     caller: Caller,
     Path(ExtendedName(queue)): Path<ExtendedName>,
+    options: WriteOptions,
     body: Replacement,
-) -> PutResult {
-    put(&broker, &caller, CaptureTarget::Queue(queue), &body).await
+) -> Result<Representation, Problem> {
+    put(&broker, &caller, CaptureTarget::Queue(queue), &options, &body).await
 }
 
 async fn put(
     broker: &Broker,
     caller: &Caller,
     target: CaptureTarget,
+    options: &WriteOptions,
     body: &Replacement,
-) -> PutResult {
+) -> Result<Representation, Problem> {
     let identity = [("destination_type", target.kind()), ("destination", target.name().as_str())];
     let capture = body.settings::<CaptureSettings>(&identity, &[])?.validate(caller)?;
-    let response = CaptureResponse::new(&target, &capture);
-    let changed = broker.captures.change(CaptureCommand::Put { target, capture }).await?;
-    Ok((put_status(changed), Json(response)))
+    let command = Command::Capture(CaptureCommand::Put { target: target.clone(), capture });
+    resource::put(broker, options, &CaptureResource(&target), command).await
+}
+
+/// Update the capture of a topic
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. `subjects` is replaced as a whole.
+#[utoipa::path(patch, path = TOPIC_CAPTURE, tag = "topics", operation_id = "patch_topic_capture",
+    params(TopicParam),
+    request_body(content = Object, content_type = "application/merge-patch+json",
+        description = "The fields of `CaptureSettings` to change.",
+        example = json!({"acknowledge": false})),
+    responses(
+        (status = 200, body = CaptureResponse, description = "The updated capture."),
+        (status = 404, description = "`topic-not-found`, or `not-found` if it has no capture."),
+        (status = 409, description = "`conflict`: a broker runs an older release.")))]
+async fn patch_of_topic(
+    State(broker): State<Arc<Broker>>,
+    caller: Caller,
+    Path(topic): Path<Name>,
+    options: WriteOptions,
+    body: MergePatch,
+) -> Result<Representation, Problem> {
+    patch(&broker, &caller, CaptureTarget::Topic(topic), &options, &body).await
+}
+
+/// Update the capture of a queue
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. `subjects` is replaced as a whole.
+#[utoipa::path(patch, path = QUEUE_CAPTURE, tag = "queues", operation_id = "patch_queue_capture",
+    params(QueueParam),
+    request_body(content = Object, content_type = "application/merge-patch+json",
+        description = "The fields of `CaptureSettings` to change.",
+        example = json!({"acknowledge": false})),
+    responses(
+        (status = 200, body = CaptureResponse, description = "The updated capture."),
+        (status = 404, description = "`queue-not-found`, or `not-found` if it has no capture."),
+        (status = 409, description = "`conflict`: a broker runs an older release.")))]
+async fn patch_of_queue(
+    State(broker): State<Arc<Broker>>,
+    caller: Caller,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
+    options: WriteOptions,
+    body: MergePatch,
+) -> Result<Representation, Problem> {
+    patch(&broker, &caller, CaptureTarget::Queue(queue), &options, &body).await
+}
+
+async fn patch(
+    broker: &Broker,
+    caller: &Caller,
+    target: CaptureTarget,
+    options: &WriteOptions,
+    patch: &MergePatch,
+) -> Result<Representation, Problem> {
+    let edit = |catalog: &Catalog| {
+        let current = CaptureSettings::of(stored(catalog, &target)?);
+        let capture = patch.apply(&current)?.validate(caller)?;
+        Ok(Command::Capture(CaptureCommand::Put { target: target.clone(), capture }).into())
+    };
+    resource::update(broker, options, &CaptureResource(&target), &edit).await
 }
 
 /// Get the capture of a topic
@@ -180,7 +278,7 @@ async fn put(
 async fn show_of_topic(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
-) -> Result<Json<CaptureResponse>, Problem> {
+) -> Result<Representation, Problem> {
     show(&broker, &CaptureTarget::Topic(topic)).await
 }
 
@@ -193,18 +291,18 @@ async fn show_of_topic(
 async fn show_of_queue(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(queue)): Path<ExtendedName>,
-) -> Result<Json<CaptureResponse>, Problem> {
+) -> Result<Representation, Problem> {
     show(&broker, &CaptureTarget::Queue(queue)).await
 }
 
-async fn show(broker: &Broker, target: &CaptureTarget) -> Result<Json<CaptureResponse>, Problem> {
+async fn show(broker: &Broker, target: &CaptureTarget) -> Result<Representation, Problem> {
     let directory = broker.node.current_directory().await.map_err(MessageError::from)?;
     match target {
         CaptureTarget::Topic(name) => drop(directory.topic(name)?),
         _ => drop(directory.queue(target.name())?),
     }
     let capture = directory.captures.table().get(target).ok_or_else(|| no_capture(target))?;
-    Ok(Json(CaptureResponse::new(target, capture)))
+    Ok(represent(target, capture))
 }
 
 /// Delete the capture of a topic
@@ -218,8 +316,9 @@ async fn show(broker: &Broker, target: &CaptureTarget) -> Result<Json<CaptureRes
 async fn delete_of_topic(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
+    options: WriteOptions,
 ) -> Result<StatusCode, Problem> {
-    delete(&broker, CaptureTarget::Topic(topic)).await
+    delete(&broker, CaptureTarget::Topic(topic), &options).await
 }
 
 /// Delete the capture of a queue
@@ -233,12 +332,18 @@ async fn delete_of_topic(
 async fn delete_of_queue(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(queue)): Path<ExtendedName>,
+    options: WriteOptions,
 ) -> Result<StatusCode, Problem> {
-    delete(&broker, CaptureTarget::Queue(queue)).await
+    delete(&broker, CaptureTarget::Queue(queue), &options).await
 }
 
-async fn delete(broker: &Broker, target: CaptureTarget) -> Result<StatusCode, Problem> {
-    match broker.captures.change(CaptureCommand::Delete { target: target.clone() }).await? {
+async fn delete(
+    broker: &Broker,
+    target: CaptureTarget,
+    options: &WriteOptions,
+) -> Result<StatusCode, Problem> {
+    let command = Command::Capture(CaptureCommand::Delete { target: target.clone() });
+    match resource::delete(broker, options, &CaptureResource(&target), command).await? {
         Changed::Deleted => Ok(StatusCode::NO_CONTENT),
         _ => Err(no_capture(&target)),
     }
@@ -289,9 +394,7 @@ pub(super) fn plan_put(
     let capture = settings.validate(caller)?;
     let before = catalog.captures().get(&target).map(|stored| json!(CaptureSettings::of(stored)));
     let after = json!(CaptureSettings::of(&capture));
-    let command = CaptureCommand::Put { target, capture };
-    check_command(catalog, &command)?;
-    catalog.apply(&command.payload(broker.node.now_ms())).map_err(AdminError::Catalog)?;
+    Command::Capture(CaptureCommand::Put { target, capture }).try_on(broker, catalog)?;
     Ok(PlanResult::accepted(before.as_ref(), &after))
 }
 
@@ -299,9 +402,11 @@ pub(super) fn plan_put(
 #[openapi(
     paths(
         put_of_topic,
+        patch_of_topic,
         show_of_topic,
         delete_of_topic,
         put_of_queue,
+        patch_of_queue,
         show_of_queue,
         delete_of_queue,
         list

@@ -48,10 +48,10 @@ use axum::Router;
 use axum::response::{IntoResponse as _, Response};
 use broker_core::Broker;
 use broker_core::encoding::message::Creator;
+use broker_core::handlers::resource::put_status;
 use chassis::extract::Json;
 use chassis::{FastPath, RouteTable};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
-use messaging::catalog::Changed;
 use messaging::ids::Millis;
 use serde::Serialize;
 use tower::layer::layer_fn;
@@ -81,6 +81,17 @@ const TAGS: [(&str, &str); 8] = [
     ("exchanges", "Routing of published messages to queues and topics, by key or attributes."),
     ("live", "Publish-subscribe and request-reply without storage, shared with NATS clients."),
     ("storage-limits", "Limits of the total size of the messages under a name prefix."),
+];
+
+/// The resources whose writes take preconditions and `dry_run`.
+const RESOURCES: [&str; 7] = [
+    api::broker::TOPIC,
+    api::broker::SUBSCRIPTION,
+    api::broker::QUEUE,
+    exchanges::EXCHANGE,
+    captures::TOPIC_CAPTURE,
+    captures::QUEUE_CAPTURE,
+    api::broker::STORAGE_LIMIT,
 ];
 
 /// Returns the router and the fast path of the client listener, which also serves `other_apis`.
@@ -147,19 +158,13 @@ pub fn openapi() -> OpenApi {
     document.merge(storage_limits::Api::openapi());
     exchanges::describe(&mut document);
     closed_schemas::merge_parts(&mut document);
+    chassis::resource::describe(&mut document, &RESOURCES);
     document.info.title = "Quartet broker".to_owned();
     document.info.description = Some(DESCRIPTION.to_owned());
     let tag =
         |(name, description)| TagBuilder::new().name(name).description(Some(description)).build();
     document.tags = Some(TAGS.map(tag).into());
     document
-}
-
-const fn put_status(changed: Changed) -> StatusCode {
-    match changed {
-        Changed::Created => StatusCode::CREATED,
-        Changed::Updated | Changed::Unchanged | Changed::Deleted => StatusCode::OK,
-    }
 }
 
 /// The response to a publish or send. Its headers have the creation context of the messages, for the

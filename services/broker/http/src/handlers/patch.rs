@@ -2,7 +2,7 @@
 //!
 //! Each handler converts the stored settings to the body that `PUT` takes, applies the patch and
 //! validates the result as `PUT` does. The read and the write are atomic: see
-//! [`CatalogAdmin::update`](broker_core::catalog::CatalogAdmin::update).
+//! [`resource::update`].
 
 use std::sync::Arc;
 
@@ -15,20 +15,23 @@ use axum::extract::State;
 use broker_core::Broker;
 use broker_core::error::NotFound;
 use broker_core::handlers::params::ExtendedName;
+use broker_core::handlers::resource::{self, Change, Resource as _};
 use chassis::Caller;
-use chassis::extract::{Json, MergePatch, Path};
+use chassis::extract::{MergePatch, Path};
 use chassis::problem::Problem;
+use chassis::resource::{Representation, WriteOptions};
 use chassis::routing::patch;
 use messaging::catalog::Catalog;
 use messaging::ids::Name;
 
-use super::exchanges::forwarding::{ForwardRequest, ForwardSettings, SubscriptionResponse};
+use super::exchanges::forwarding::{ForwardRequest, ForwardSettings};
 use super::params::{QueueParam, SubscriptionParam, TopicParam};
 use super::queue_request::QueueRequest;
-use super::queues::QueueDetails;
-use super::subscriptions::{self, NewSettings};
+use super::queues::{QueueDetails, QueueResource};
+use super::subscriptions::{NewSettings, SubscriptionResource};
 use super::topic_request::{TopicRequest, current_spec};
-use super::{position, queues, settings, topics};
+use super::topics::TopicResource;
+use super::{position, settings};
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
@@ -53,14 +56,16 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 async fn patch_topic(
     State(broker): State<Arc<Broker>>,
     Path(name): Path<Name>,
+    options: WriteOptions,
     patch: MergePatch,
-) -> Result<Json<TopicResponse>, Problem> {
+) -> Result<Representation, Problem> {
     let edit = |catalog: &Catalog| {
         let current = current_spec(catalog, &name).ok_or_else(|| NotFound::Topic(name.clone()))?;
-        TopicRequest::of_patch(&broker, &name, current, &patch)?.definition(catalog)
+        TopicRequest::of_patch(&broker, &name, current, &patch)?
+            .definition(catalog)
+            .map(Change::Topic)
     };
-    broker.catalog.define_topic(edit).await?;
-    topics::view(&broker, &name).await.map(Json)
+    resource::update(&broker, &options, &TopicResource(&name), &edit).await
 }
 
 /// Update a subscription
@@ -80,8 +85,22 @@ async fn patch_subscription(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     caller: Caller,
+    options: WriteOptions,
     patch: MergePatch,
-) -> Result<Json<SubscriptionResponse>, Problem> {
+) -> Result<Representation, Problem> {
+    let resource = SubscriptionResource::new(&topic, &name);
+    if !options.is_plain() {
+        let edit = |catalog: &Catalog| {
+            let stored_forward = ForwardSettings::stored(catalog, &topic, &name);
+            let (forward, patch) = ForwardRequest::split_patch(&patch, stored_forward)?;
+            let spec = patched_subscription(catalog, &topic, &name, &patch)?;
+            let new = NewSettings::validate(&broker, &caller, spec)?;
+            let forward = forward.validate(&caller, catalog, &topic, &name, new.has_push())?;
+            Ok(forward.with(resource.command(new)))
+        };
+        return resource::update(&broker, &options, &resource, &edit).await;
+    }
+    // This way also works while a broker runs an earlier release.
     let catalog = broker.node.current_catalog().await?;
     let stored_forward = ForwardSettings::stored(&catalog, &topic, &name);
     let (forward, patch) = ForwardRequest::split_patch(&patch, stored_forward)?;
@@ -91,14 +110,9 @@ async fn patch_subscription(
     };
     let has_push = patched(&catalog)?.has_push();
     let forward = forward.validate(&caller, &catalog, &topic, &name, has_push)?;
-    let mut generated_secret = None;
-    let edit = |catalog: &Catalog| {
-        let new = patched(catalog)?;
-        generated_secret = new.generated_secret();
-        Ok::<_, Problem>(new.into_command(topic.clone(), name.clone()))
-    };
+    let edit = |catalog: &Catalog| patched(catalog).map(|new| resource.command(new));
     forward.around(&broker, broker.catalog.update(edit)).await?;
-    subscriptions::view_with_secret(&broker, &topic, &name, generated_secret).await.map(Json)
+    resource.read(&broker).await
 }
 
 /// The settings of a subscription after the patch.
@@ -146,16 +160,16 @@ async fn patch_queue(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(name)): Path<ExtendedName>,
     caller: Caller,
+    options: WriteOptions,
     patch: MergePatch,
-) -> Result<Json<QueueDetails>, Problem> {
+) -> Result<Representation, Problem> {
     let edit = |catalog: &Catalog| {
         let queue = catalog.queues().get(&name).ok_or_else(|| NotFound::Queue(name.clone()))?;
-        let options = catalog.queue_options().get(&name).cloned().unwrap_or_default();
-        QueueRequest::of_patch(queue, &options, &patch)?
-            .definition(&broker, &caller, catalog, &name)
+        let queue_options = catalog.queue_options().get(&name).cloned().unwrap_or_default();
+        let request = QueueRequest::of_patch(queue, &queue_options, &patch)?;
+        Ok(Change::Queue(Box::new(request.definition(&broker, &caller, catalog, &name)?)))
     };
-    broker.catalog.define_queue(edit).await?;
-    queues::view(&broker, &name).await.map(Json)
+    resource::update(&broker, &options, &QueueResource(&name), &edit).await
 }
 
 /// The two forms of `retry` exclude each other. If the merge produced both, removes the stored one.

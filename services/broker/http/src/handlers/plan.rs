@@ -11,15 +11,15 @@ use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
-use broker_core::catalog::{check_name, try_definition};
+use broker_core::catalog::try_definition;
 use broker_core::error::AdminError;
 use broker_core::handlers::params::RetryHeader;
-use broker_core::node::require_version;
+use broker_core::handlers::resource::Command;
 use chassis::Caller;
 use chassis::extract::{Json, decode_json};
 use chassis::problem::Problem;
 use chassis::routing::post;
-use messaging::catalog::{Catalog, CatalogCommand, Secret, StorageLimitCommand, SubscriptionEntry};
+use messaging::catalog::{Catalog, Secret, SubscriptionEntry};
 use messaging::ids::Name;
 use serde_json::{Value, json};
 
@@ -112,10 +112,9 @@ fn put_storage_limit(
     let prefix = storage_limits::parse_prefix(&resource.name)?;
     let spec: StorageLimitSpec = decode_json(resource.settings.get().as_bytes())?;
     let command = storage_limits::command(prefix, &spec)?;
-    require_version(catalog, StorageLimitCommand::VERSION)?;
     let current = catalog.storage_limits().get(prefix);
     let before = current.map(|bytes| json!(StorageLimitSpec::new(bytes)));
-    catalog.apply(&command.payload(broker.node.now_ms())).map_err(AdminError::Catalog)?;
+    Command::StorageLimit(command).try_on(broker, catalog)?;
     Ok(PlanResult::accepted(before.as_ref(), &json!(spec)))
 }
 
@@ -126,17 +125,6 @@ fn is_restated(current: &Value, json: &[u8]) -> bool {
         requested.entry("replicas").or_insert_with(|| replicas.clone());
     }
     current.as_object() == Some(&requested)
-}
-
-/// Applies a command to the private catalog.
-fn try_command(
-    broker: &Broker,
-    catalog: &mut Catalog,
-    command: &CatalogCommand,
-) -> Result<(), Problem> {
-    check_name(catalog, command)?;
-    catalog.apply(&broker.node.payload(command)).map_err(AdminError::Catalog)?;
-    Ok(())
 }
 
 /// The resource that a `PUT` addresses.
@@ -190,7 +178,8 @@ impl Target {
                 let (forward, json) = ForwardRequest::split_json(json)?;
                 let new = NewSettings::validate(broker, caller, decode_json(&json)?)?;
                 let forward = forward.validate(caller, catalog, topic, name, new.has_push())?;
-                try_command(broker, catalog, &new.into_command(topic.clone(), name.clone()))?;
+                Command::from(new.into_command(topic.clone(), name.clone()))
+                    .try_on(broker, catalog)?;
                 forward.try_on(broker, catalog)
             }
         }

@@ -13,19 +13,24 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use broker_core::Broker;
 use broker_core::directory::QueueHandle;
+use broker_core::error::NotFound;
 use broker_core::handlers::params::{BinaryPayload, ExtendedName, JsonPayload, RetryKeyHeader};
+use broker_core::handlers::resource::{self, Change, Outcome, Resource};
 use broker_core::handlers::retry_key::RetryKey;
 use broker_core::idempotency::{PublishKey, Target};
+use broker_core::queues::QueueStats as StoredStats;
 use broker_core::queues::send::Batch;
 use chassis::Caller;
 use chassis::extract::{HeadersAndBody, Json, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
+use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
 use futures_util::FutureExt as _;
 use http::StatusCode;
-use messaging::catalog::{Catalog, CatalogCommand};
+use messaging::catalog::{Catalog, CatalogCommand, QueueEntry};
 use messaging::ids::Name;
+use messaging::queue::QueueOptions;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -35,7 +40,7 @@ use super::messages::PublishQuery;
 use super::params::{DeliveryHeaders, QueueParam, SendHeaders};
 use super::queue_options::{DeclarationView, OptionsSpec, OwnerView};
 use super::queue_request::{QueueRequest, stored_spec};
-use super::{age_seconds, incoming, put_status, redrives, settings, stored_response};
+use super::{age_seconds, incoming, redrives, settings, stored_response};
 
 /// Default number of messages that a synchronous redrive examines.
 const DEFAULT_REDRIVE: u32 = 1_000;
@@ -95,12 +100,15 @@ async fn put(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(queue)): Path<ExtendedName>,
     caller: Caller,
+    options: WriteOptions,
     body: Replacement,
-) -> Result<(StatusCode, Json<QueueDetails>), Problem> {
+) -> Result<Representation, Problem> {
     let request = QueueRequest::of_put(&queue, &body)?;
-    let edit = |catalog: &Catalog| request.clone().definition(&broker, &caller, catalog, &queue);
-    let changed = broker.catalog.define_queue(edit).await?;
-    Ok((put_status(changed), Json(view(&broker, &queue).await?)))
+    let edit = |catalog: &Catalog| {
+        let definition = request.clone().definition(&broker, &caller, catalog, &queue)?;
+        Ok(Change::Queue(Box::new(definition)))
+    };
+    resource::update(&broker, &options, &QueueResource(&queue), &edit).await
 }
 
 /// Get a queue
@@ -113,8 +121,8 @@ async fn put(
 async fn show(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(queue)): Path<ExtendedName>,
-) -> Result<Json<QueueDetails>, Problem> {
-    view(&broker, &queue).await.map(Json)
+) -> Result<Representation, Problem> {
+    QueueResource(&queue).read(&broker).await
 }
 
 /// List queues
@@ -154,8 +162,10 @@ async fn list(
 async fn delete(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(queue)): Path<ExtendedName>,
+    options: WriteOptions,
 ) -> Result<StatusCode, Problem> {
-    broker.catalog.change(CatalogCommand::DeleteQueue { name: queue }).await?;
+    let command = CatalogCommand::DeleteQueue { name: queue.clone() };
+    resource::delete(&broker, &options, &QueueResource(&queue), command.into()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -238,6 +248,26 @@ async fn redrive(
     Ok(Json(Redriven { moved: summary.moved, left: summary.left, reason: summary.reason }))
 }
 
+pub(super) struct QueueResource<'a>(pub(super) &'a Name);
+
+impl Resource for QueueResource<'_> {
+    fn describe(&self, broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem> {
+        let name = self.0;
+        let entry = catalog.queues().get(name).ok_or_else(|| NotFound::Queue(name.clone()))?;
+        let options = catalog.queue_options().get(name).cloned().unwrap_or_default();
+        Ok(represent(details(broker, name, entry, &options, &StoredStats::default())))
+    }
+
+    fn read<'a>(&'a self, broker: &'a Broker) -> Outcome<'a> {
+        Box::pin(async move { view(broker, self.0).await.map(represent) })
+    }
+}
+
+fn represent(details: QueueDetails) -> Representation {
+    let tag = ETag::of(&(&details.response.queue.config, &details.options, &details.declaration));
+    Representation::new(details, tag)
+}
+
 pub(super) async fn view(broker: &Broker, queue: &Name) -> Result<QueueDetails, Problem> {
     let queue = broker.node.directory().queue(queue)?;
     let mut details = describe(broker, &queue).await?;
@@ -247,6 +277,16 @@ pub(super) async fn view(broker: &Broker, queue: &Name) -> Result<QueueDetails, 
 
 async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueDetails, Problem> {
     let stats = broker.queues.queue_stats(queue).await?;
+    Ok(details(broker, &queue.name, &queue.entry, &queue.options, &stats))
+}
+
+fn details(
+    broker: &Broker,
+    name: &Name,
+    entry: &QueueEntry,
+    options: &QueueOptions,
+    stats: &StoredStats,
+) -> QueueDetails {
     let by_priority =
         (0..=MAX_PRIORITY).zip(&stats.depths).rev().map(|(priority, depth)| PriorityDepth {
             priority,
@@ -258,9 +298,9 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueDeta
     let by_priority: Vec<_> = by_priority.filter(is_occupied).collect();
     let sum = |of: fn(&PriorityDepth) -> u64| by_priority.iter().map(of).sum();
     let view = QueueView {
-        name: queue.name.to_string(),
-        config: stored_spec(&queue.entry),
-        created_at: broker.node.timestamp(queue.entry.created_ms),
+        name: name.to_string(),
+        config: stored_spec(entry),
+        created_at: broker.node.timestamp(entry.created_ms),
         stats: QueueStats {
             messages: stats.messages,
             bytes: stats.bytes,
@@ -283,16 +323,16 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueDeta
         },
         placement: None,
     };
-    Ok(QueueDetails {
+    QueueDetails {
         response: QueueResponse::new(view, stats.pinned_bytes.filter(|bytes| *bytes > 0)),
         consumers: stats.consumers.filter(|count| *count > 0),
-        options: OptionsSpec::of(&queue.options),
-        declaration: queue.options.declaration.as_ref().map(DeclarationView::from),
-        owner: queue.options.owner.map(|owner| OwnerView {
+        options: OptionsSpec::of(options),
+        declaration: options.declaration.as_ref().map(DeclarationView::from),
+        owner: options.owner.map(|owner| OwnerView {
             broker: broker.sessions.broker_name(owner),
             session: owner.to_string(),
         }),
-    })
+    }
 }
 
 #[derive(utoipa::OpenApi)]

@@ -11,21 +11,22 @@ use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
 use broker_core::error::MessageError;
+use broker_core::handlers::resource::{self, Command, Outcome, Resource};
 use broker_core::storage_limits::display_prefix;
-use chassis::extract::{Json, Path, Query, Replacement};
+use chassis::extract::{Json, MergePatch, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
+use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, put as put_method};
 use http::StatusCode;
-use messaging::catalog::{Changed, StorageLimitCommand};
+use messaging::catalog::{Catalog, Changed, StorageLimitCommand};
 
-use super::put_status;
 use super::settings::{self, invalid};
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(STORAGE_LIMITS, get(list))
-        .route(STORAGE_LIMIT, put_method(put).or_get(show).or_delete(delete))
+        .route(STORAGE_LIMIT, put_method(put).or_patch(patch).or_get(show).or_delete(delete))
 }
 
 /// Set a storage limit
@@ -45,14 +46,40 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 async fn put(
     State(broker): State<Arc<Broker>>,
     Path(prefix): Path<String>,
+    options: WriteOptions,
     body: Replacement,
-) -> Result<(StatusCode, Json<StorageLimitView>), Problem> {
+) -> Result<Representation, Problem> {
     let prefix = parse_prefix(&prefix)?;
     let spec: StorageLimitSpec =
         body.settings(&[("prefix", display_prefix(prefix))], &["used_bytes"])?;
-    let changed = broker.storage_limiter.change(&command(prefix, &spec)?).await?;
-    let view = broker.storage_limiter.view(prefix, spec.bytes).await;
-    Ok((put_status(changed), Json(view)))
+    let command = Command::StorageLimit(command(prefix, &spec)?);
+    resource::put(&broker, &options, &LimitResource(prefix), command).await
+}
+
+/// Update a storage limit
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically.
+#[utoipa::path(patch, path = STORAGE_LIMIT, tag = "storage-limits",
+    params(("prefix" = String, Path, description = "Prefix of the limit.", example = "billing.")),
+    request_body(content = Object, content_type = "application/merge-patch+json",
+        description = "The fields of `StorageLimitSpec` to change.",
+        example = json!({"bytes": 1_073_741_824})),
+    responses(
+        (status = 200, body = StorageLimitView, description = "The updated limit."),
+        (status = 404, description = "`not-found`"),
+        (status = 409, description = "`conflict`: a broker runs an older release.")))]
+async fn patch(
+    State(broker): State<Arc<Broker>>,
+    Path(prefix): Path<String>,
+    options: WriteOptions,
+    patch: MergePatch,
+) -> Result<Representation, Problem> {
+    let prefix = parse_prefix(&prefix)?;
+    let edit = |catalog: &Catalog| {
+        let spec = patch.apply(&StorageLimitSpec::new(stored_bytes(catalog, prefix)?))?;
+        Ok(Command::StorageLimit(command(prefix, &spec)?).into())
+    };
+    resource::update(&broker, &options, &LimitResource(prefix), &edit).await
 }
 
 /// Get a storage limit and its usage
@@ -64,11 +91,11 @@ async fn put(
 async fn show(
     State(broker): State<Arc<Broker>>,
     Path(prefix): Path<String>,
-) -> Result<Json<StorageLimitView>, Problem> {
+) -> Result<Representation, Problem> {
     let prefix = parse_prefix(&prefix)?;
     let directory = broker.node.current_directory().await.map_err(MessageError::from)?;
     let limit = directory.storage_limits.get(prefix).ok_or_else(|| not_found(prefix))?;
-    Ok(Json(broker.storage_limiter.view(prefix, limit).await))
+    Ok(represent(broker.storage_limiter.view(prefix, limit).await))
 }
 
 /// List storage limits and their usage
@@ -101,13 +128,41 @@ async fn list(
 async fn delete(
     State(broker): State<Arc<Broker>>,
     Path(prefix): Path<String>,
+    options: WriteOptions,
 ) -> Result<StatusCode, Problem> {
     let prefix = parse_prefix(&prefix)?;
-    let command = StorageLimitCommand::Delete { prefix: prefix.to_owned() };
-    match broker.storage_limiter.change(&command).await? {
+    let command = Command::StorageLimit(StorageLimitCommand::Delete { prefix: prefix.to_owned() });
+    match resource::delete(&broker, &options, &LimitResource(prefix), command).await? {
         Changed::Deleted => Ok(StatusCode::NO_CONTENT),
         _ => Err(not_found(prefix)),
     }
+}
+
+/// The storage limit of a prefix.
+struct LimitResource<'a>(&'a str);
+
+impl Resource for LimitResource<'_> {
+    fn describe(&self, _broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem> {
+        let bytes = stored_bytes(catalog, self.0)?;
+        Ok(represent(StorageLimitView::new(display_prefix(self.0).to_owned(), bytes, 0)))
+    }
+
+    fn read<'a>(&'a self, broker: &'a Broker) -> Outcome<'a> {
+        Box::pin(async move {
+            let limit = broker.node.directory().storage_limits.get(self.0);
+            let limit = limit.ok_or_else(|| not_found(self.0))?;
+            Ok(represent(broker.storage_limiter.view(self.0, limit).await))
+        })
+    }
+}
+
+fn stored_bytes(catalog: &Catalog, prefix: &str) -> Result<u64, Problem> {
+    catalog.storage_limits().get(prefix).ok_or_else(|| not_found(prefix))
+}
+
+fn represent(view: StorageLimitView) -> Representation {
+    let tag = ETag::of(&view.bytes);
+    Representation::new(view, tag)
 }
 
 fn not_found(prefix: &str) -> Problem {
@@ -147,5 +202,5 @@ pub(super) fn command(
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(put, show, list, delete), components(schemas(StorageLimitList)))]
+#[openapi(paths(put, patch, show, list, delete), components(schemas(StorageLimitList)))]
 pub(super) struct Api;

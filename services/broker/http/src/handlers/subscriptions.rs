@@ -1,6 +1,6 @@
 //! The routes for subscription administration and seek.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use api::broker::latest::{SubscriptionList, SubscriptionStats, SubscriptionView};
 use api::broker::{
@@ -11,23 +11,28 @@ use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
 use broker_core::directory::TopicHandle;
+use broker_core::error::NotFound;
 use broker_core::handlers::params::RetryKeyHeader;
+use broker_core::handlers::resource::{self, Outcome, Resource};
 use broker_core::handlers::retry_key::RetryKey;
 use broker_core::idempotency::Target;
 use chassis::Caller;
 use chassis::extract::{Json, Path, Query, Replacement};
 use chassis::paging::{BoundedPageParameters, PageQuery, Paged};
 use chassis::problem::Problem;
+use chassis::resource::{Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
 use futures_util::FutureExt as _;
 use http::StatusCode;
-use messaging::catalog::{CatalogCommand, NewPush, Secret};
+use messaging::catalog::{Catalog, CatalogCommand, NewPush, Secret, SubscriptionEntry};
 use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 use serde::Serialize;
 
 use super::authz::may_send_to;
-use super::exchanges::forwarding::{FORWARD, ForwardRequest, SubscriptionResponse};
+use super::exchanges::forwarding::{
+    FORWARD, ForwardRequest, ForwardSettings, SubscriptionResponse,
+};
 use super::lists::{PrefixQuery, read_all, unless_deleted};
 use super::params::{SubscriptionParam, TopicParam};
 use super::{age_seconds, position, put_status, settings, webhooks};
@@ -73,21 +78,29 @@ async fn put(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     caller: Caller,
+    options: WriteOptions,
     body: Replacement,
-) -> Result<(StatusCode, Json<SubscriptionResponse>), Problem> {
+) -> Result<Representation, Problem> {
     settings::check_name(&name)?;
     let spec =
         body.settings(&[("topic", topic.as_str()), ("name", name.as_str())], BESIDE_CONFIG)?;
     let new = NewSettings::validate(&broker, &caller, spec)?;
-    let secret = new.generated_secret();
+    let has_push = new.has_push();
+    let resource = SubscriptionResource::new(&topic, &name);
+    let command = resource.command(new);
     let forward = ForwardRequest::of_put(&body)?;
+    if !options.is_plain() {
+        let edit = |catalog: &Catalog| {
+            let forward = forward.clone().validate(&caller, catalog, &topic, &name, has_push)?;
+            Ok(forward.with(command.clone()))
+        };
+        return resource::update(&broker, &options, &resource, &edit).await;
+    }
     let catalog = forward.catalog(&broker).await?;
-    let forward = forward.validate(&caller, &catalog, &topic, &name, new.has_push())?;
-    let command = new.into_command(topic.clone(), name.clone());
+    let forward = forward.validate(&caller, &catalog, &topic, &name, has_push)?;
     let put = async { Ok(broker.catalog.change(command).await?) };
     let changed = forward.around(&broker, put).await?;
-    let view = view_with_secret(&broker, &topic, &name, secret).await?;
-    Ok((put_status(changed), Json(view)))
+    Ok(resource.read(&broker).await?.with_status(put_status(changed)))
 }
 
 /// Get a subscription
@@ -101,9 +114,8 @@ async fn put(
 async fn show(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
-) -> Result<Json<SubscriptionResponse>, Problem> {
-    let view = describe(&broker, &*broker.node.directory().topic(&topic)?, &name).await?;
-    Ok(Json(SubscriptionResponse::new(&broker, view)))
+) -> Result<Representation, Problem> {
+    SubscriptionResource::new(&topic, &name).read(&broker).await
 }
 
 /// List the subscriptions of a topic
@@ -183,8 +195,11 @@ async fn list_all(
 async fn delete(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
+    options: WriteOptions,
 ) -> Result<StatusCode, Problem> {
-    broker.catalog.change(CatalogCommand::DeleteSubscription { topic, name }).await?;
+    let command = CatalogCommand::DeleteSubscription { topic: topic.clone(), name: name.clone() };
+    let resource = SubscriptionResource::new(&topic, &name);
+    resource::delete(&broker, &options, &resource, command.into()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -241,7 +256,7 @@ impl NewSettings {
     }
 
     /// The random secret that the catalog stores if the webhook has none yet.
-    pub(super) fn generated_secret(&self) -> Option<Secret> {
+    fn generated_secret(&self) -> Option<Secret> {
         self.push.as_ref().filter(|push| push.is_drawn).map(|push| push.secret.clone())
     }
 
@@ -251,19 +266,74 @@ impl NewSettings {
     }
 }
 
-/// The subscription after a change, with the generated secret if the catalog stored it.
-pub(super) async fn view_with_secret(
+pub(super) struct SubscriptionResource<'a> {
+    topic: &'a Name,
+    name: &'a Name,
+    /// The secret that the latest command has generated. The response reveals it if the catalog stored it.
+    generated: Mutex<Option<Secret>>,
+}
+
+impl<'a> SubscriptionResource<'a> {
+    pub(super) const fn new(topic: &'a Name, name: &'a Name) -> Self {
+        Self { topic, name, generated: Mutex::new(None) }
+    }
+
+    /// Returns the command that stores `new`.
+    pub(super) fn command(&self, new: NewSettings) -> CatalogCommand {
+        *self.generated.lock().unwrap_or_else(PoisonError::into_inner) = new.generated_secret();
+        new.into_command(self.topic.clone(), self.name.clone())
+    }
+}
+
+impl Resource for SubscriptionResource<'_> {
+    fn describe(&self, broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem> {
+        let Self { topic, name, .. } = *self;
+        let entry = catalog.topics().get(topic).ok_or_else(|| NotFound::Topic(topic.clone()))?;
+        let missing = || NotFound::Subscription { topic: topic.clone(), name: name.clone() };
+        let entry = entry.subscriptions.get(name).ok_or_else(missing)?;
+        let response = SubscriptionResponse {
+            view: without_stats(broker, topic, name, entry),
+            forward: ForwardSettings::stored(catalog, topic, name),
+        };
+        let tag = response.tag();
+        Ok(Representation::new(response, tag))
+    }
+
+    fn read<'a>(&'a self, broker: &'a Broker) -> Outcome<'a> {
+        Box::pin(async move {
+            let topic = broker.node.directory().topic(self.topic)?;
+            let view = describe(broker, &topic, self.name).await?;
+            let mut response = SubscriptionResponse::new(broker, view);
+            // The tag does not cover the secret, which no later response has.
+            let tag = response.tag();
+            if let Some(secret) = &*self.generated.lock().unwrap_or_else(PoisonError::into_inner) {
+                webhooks::reveal_secret(
+                    &mut response.view,
+                    &*topic.subscription(self.name)?,
+                    secret,
+                );
+            }
+            Ok(Representation::new(response, tag))
+        })
+    }
+}
+
+fn without_stats(
     broker: &Broker,
     topic: &Name,
     name: &Name,
-    generated: Option<Secret>,
-) -> Result<SubscriptionResponse, Problem> {
-    let topic = broker.node.directory().topic(topic)?;
-    let mut view = describe(broker, &topic, name).await?;
-    if let Some(secret) = generated {
-        webhooks::reveal_secret(&mut view, &*topic.subscription(name)?, &secret);
+    entry: &SubscriptionEntry,
+) -> SubscriptionView {
+    SubscriptionView {
+        topic: topic.to_string(),
+        name: name.to_string(),
+        config: settings::subscription_spec(entry),
+        created_at: broker.node.timestamp(entry.created_ms),
+        push_paused: entry.push.as_ref().and_then(|push| webhooks::pause_view(broker, push)),
+        push_failing: None,
+        paused: Vec::new(),
+        stats: SubscriptionStats::default(),
     }
-    Ok(SubscriptionResponse::new(broker, view))
 }
 
 pub(super) async fn describe(
@@ -274,15 +344,6 @@ pub(super) async fn describe(
     let subscription = topic.subscription(name)?;
     let stats = broker.subscriptions.subscription_stats(topic, name).await?;
     Ok(SubscriptionView {
-        topic: topic.name.to_string(),
-        name: name.to_string(),
-        config: settings::subscription_spec(&subscription.entry),
-        created_at: broker.node.timestamp(subscription.entry.created_ms),
-        push_paused: subscription
-            .entry
-            .push
-            .as_ref()
-            .and_then(|push| webhooks::pause_view(broker, push)),
         push_failing: broker
             .webhooks
             .push_failing(topic, &subscription)
@@ -303,6 +364,7 @@ pub(super) async fn describe(
             compacted: stats.drops.compaction,
             skipped: stats.drops.seek,
         },
+        ..without_stats(broker, &topic.name, name, &subscription.entry)
     })
 }
 

@@ -9,8 +9,8 @@ use broker_core::error::AdminError;
 use chassis::extract::MergePatch;
 use chassis::problem::Problem;
 use messaging::catalog::{
-    Catalog, CatalogCommand, CatalogRejection, Changed, KeyHash, MAX_PARTITIONS_BEFORE_V11,
-    SettingChange, Topic, TopicDefinition, TopicSettings,
+    Catalog, CatalogCommand, CatalogRejection, KeyHash, MAX_PARTITIONS_BEFORE_V11, SettingChange,
+    Topic, TopicDefinition, TopicSettings,
 };
 use messaging::config::Retention;
 use messaging::ids::Name;
@@ -105,18 +105,9 @@ impl<'a> TopicRequest<'a> {
         Ok(Self { broker, name, spec, inherits_retention: !has_field("retention") })
     }
 
-    /// Creates the topic or replaces its settings.
-    pub(super) async fn execute(&self) -> Result<Changed, Problem> {
-        let admin = &self.broker.catalog;
-        match self.unconditional_command()? {
-            Some(command) => Ok(admin.change(command).await?),
-            None => admin.define_topic(|catalog| self.definition(catalog)).await,
-        }
-    }
-
     /// Returns the command of a request that does not depend on the current state of the topic. Every
     /// release supports it.
-    fn unconditional_command(&self) -> Result<Option<CatalogCommand>, Problem> {
+    pub(super) fn unconditional_command(&self) -> Result<Option<CatalogCommand>, Problem> {
         let partitions = self.spec.partitions;
         if self.inherits_retention
             || self.spec.key_hash.is_some()

@@ -10,22 +10,24 @@ use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
 use broker_core::directory::TopicHandle;
-use broker_core::error::MessageError;
+use broker_core::error::{MessageError, NotFound};
+use broker_core::handlers::resource::{self, Change, Outcome, Resource};
 use broker_core::topics::stats::PartitionStats;
 use chassis::extract::{Json, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
+use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, put as put_method};
 use futures_util::FutureExt as _;
 use http::StatusCode;
-use messaging::catalog::CatalogCommand;
+use messaging::catalog::{Catalog, CatalogCommand, KeyHash, Topic, TopicSettings};
 use messaging::ids::Name;
 use serde_json::Value;
 
 use super::lists::{PrefixQuery, read_all, unless_deleted};
 use super::params::TopicParam;
 use super::topic_request::{TopicRequest, key_hash_field, settings_field};
-use super::{age_seconds, put_status, settings};
+use super::{age_seconds, settings};
 
 /// The fields that `GET` adds to the settings.
 const READ_ONLY: &[&str] = &[
@@ -65,14 +67,21 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 async fn put(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
+    options: WriteOptions,
     body: Replacement,
-) -> Result<(StatusCode, Json<TopicResponse>), Problem> {
+) -> Result<Representation, Problem> {
     let identity = [("name", topic.as_str())];
     let spec: TopicPutRequest = body.settings(&identity, READ_ONLY)?;
     let document: Value = body.settings(&identity, READ_ONLY)?;
     let request = TopicRequest::of_put(&broker, &topic, spec, &document);
-    let changed = request.execute().await?;
-    Ok((put_status(changed), Json(view(&broker, &topic).await?)))
+    let resource = TopicResource(&topic);
+    if options.is_plain()
+        && let Some(command) = request.unconditional_command()?
+    {
+        return resource::put(&broker, &options, &resource, command.into()).await;
+    }
+    let edit = |catalog: &Catalog| request.definition(catalog).map(Change::Topic);
+    resource::update(&broker, &options, &resource, &edit).await
 }
 
 /// Get a topic
@@ -87,8 +96,8 @@ async fn put(
 async fn show(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
-) -> Result<Json<TopicResponse>, Problem> {
-    view(&broker, &topic).await.map(Json)
+) -> Result<Representation, Problem> {
+    TopicResource(&topic).read(&broker).await
 }
 
 /// List topics
@@ -133,9 +142,34 @@ async fn list(
 async fn delete(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
+    options: WriteOptions,
 ) -> Result<StatusCode, Problem> {
-    broker.catalog.change(CatalogCommand::DeleteTopic { name: topic }).await?;
+    let command = CatalogCommand::DeleteTopic { name: topic.clone() };
+    resource::delete(&broker, &options, &TopicResource(&topic), command.into()).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) struct TopicResource<'a>(pub(super) &'a Name);
+
+impl Resource for TopicResource<'_> {
+    fn describe(&self, broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem> {
+        let name = self.0;
+        let topic = catalog.topics().get(name).ok_or_else(|| NotFound::Topic(name.clone()))?;
+        let settings = catalog.topic_settings(name);
+        Ok(represent(without_stats(broker, name, topic, catalog.key_hash(name), &settings)))
+    }
+
+    fn read<'a>(&'a self, broker: &'a Broker) -> Outcome<'a> {
+        Box::pin(async move { view(broker, self.0).await.map(represent) })
+    }
+}
+
+fn represent(response: TopicResponse) -> Representation {
+    let TopicView { partitions, replicas, retention, compact_by_key, key_hash, .. } =
+        &response.topic;
+    let tag =
+        ETag::of(&(partitions, replicas, retention, compact_by_key, key_hash, &response.settings));
+    Representation::new(response, tag)
 }
 
 pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicResponse, Problem> {
@@ -170,24 +204,39 @@ fn describe(
             partition_stats.push(PartitionView { partition, earliest, next, messages, bytes });
         }
     }
+    let mut response =
+        without_stats(broker, &topic.name, &topic.entry, topic.key_hash, &topic.settings);
+    response.topic.messages = partition_stats.iter().map(|stats| stats.messages).sum();
+    response.topic.bytes = partition_stats.iter().map(|stats| stats.bytes).sum();
+    response.topic.partition_stats = partition_stats;
+    Ok(response)
+}
+
+fn without_stats(
+    broker: &Broker,
+    name: &Name,
+    topic: &Topic,
+    key_hash: KeyHash,
+    topic_settings: &TopicSettings,
+) -> TopicResponse {
     let view = TopicView {
-        name: topic.name.to_string(),
+        name: name.to_string(),
         partitions: topic.partition_count(),
-        replicas: topic.entry.replicas.into(),
-        retention: settings::retention_spec(topic.entry.retention),
-        compact_by_key: topic.entry.compacted,
-        key_hash: key_hash_field(topic.key_hash),
-        created_at: broker.node.timestamp(topic.entry.created_ms),
+        replicas: topic.replicas.into(),
+        retention: settings::retention_spec(topic.retention),
+        compact_by_key: topic.compacted,
+        key_hash: key_hash_field(key_hash),
+        created_at: broker.node.timestamp(topic.created_ms),
         subscriptions: topic.subscriptions.keys().map(Name::to_string).collect(),
-        messages: partition_stats.iter().map(|stats| stats.messages).sum(),
-        bytes: partition_stats.iter().map(|stats| stats.bytes).sum(),
-        partition_stats,
+        messages: 0,
+        bytes: 0,
+        partition_stats: Vec::new(),
         oldest_age_seconds: None,
         placement: Vec::new(),
     };
     let mut response = TopicResponse::new(view, None);
-    response.settings = settings_field(&topic.settings);
-    Ok(response)
+    response.settings = settings_field(topic_settings);
+    response
 }
 
 #[derive(utoipa::OpenApi)]

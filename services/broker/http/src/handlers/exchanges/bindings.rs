@@ -10,7 +10,7 @@ use broker_core::Broker;
 use broker_core::encoding::arguments;
 use broker_core::handlers::params::{ExtendedName, RetryHeader};
 use chassis::Caller;
-use chassis::extract::{Json, Path, Query};
+use chassis::extract::{Json, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get};
@@ -26,7 +26,7 @@ use super::super::lists::PrefixQuery;
 use super::super::params::QueueParam;
 use super::super::put_status;
 use super::super::settings::invalid;
-use super::{DryRunQuery, ExchangeParam, change, no_exchange, parse_name};
+use super::{DryRunQuery, ExchangeParam, no_exchange, parse_name, try_command};
 
 pub(crate) const ALL_BINDINGS: &str = "/v1/bindings";
 pub(crate) const EXCHANGE_BINDINGS: &str = "/v1/exchanges/{name}/bindings";
@@ -170,7 +170,7 @@ fn no_binding(exchange: &Name) -> Problem {
 ///
 /// The response is sent once every live broker routes by the binding. It requires the role `consume`
 /// for the exchange and a destination queue, or `admin` for the exchange and `write` for the
-/// destination.
+/// destination. The body may also be a binding as `GET` returns it.
 #[utoipa::path(post, path = EXCHANGE_BINDINGS, tag = "exchanges", operation_id = "bind",
     params(ExchangeParam, DryRunQuery, RetryHeader),
     request_body = BindingSettings,
@@ -185,11 +185,17 @@ async fn create(
     Path(ExtendedName(name)): Path<ExtendedName>,
     Query(query): Query<DryRunQuery>,
     caller: Caller,
-    Json(settings): Json<BindingSettings>,
+    body: Replacement,
 ) -> Result<(StatusCode, Json<BindingView>), Problem> {
+    let settings: BindingSettings = body.settings(&[("source", name.as_str())], &["id"])?;
     let binding = settings.into_binding(&caller, name)?;
     let view = BindingView::of(&binding);
-    let (changed, _) = change(&broker, RoutingCommand::Bind(binding), query).await?;
+    let command = RoutingCommand::Bind(binding);
+    let changed = if query.dry_run {
+        try_command(&broker, &mut broker.node.current_catalog().await?, &command)?
+    } else {
+        broker.exchanges.change(command).await?
+    };
     Ok((put_status(changed), Json(view)))
 }
 

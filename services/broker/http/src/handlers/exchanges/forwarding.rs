@@ -9,11 +9,13 @@ use api::broker::latest::SubscriptionView;
 use broker_core::Broker;
 use broker_core::error::AdminError;
 use broker_core::exchanges::ExchangeError;
+use broker_core::handlers::resource::{Change, Command};
 use broker_core::node::require_version;
 use chassis::Caller;
 use chassis::extract::{MergePatch, Replacement, decode_json};
 use chassis::problem::Problem;
-use messaging::catalog::Catalog;
+use chassis::resource::ETag;
+use messaging::catalog::{Catalog, CatalogCommand};
 use messaging::ids::Name;
 use messaging::routing::{self, Forward, RoutingCommand};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -28,7 +30,7 @@ pub(crate) const FORWARD: &str = "forward";
 
 /// Publishes each message of a subscription to an exchange. A response has it beside `config`. A
 /// `PUT` without it keeps it, and `null` removes it.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ForwardSettings {
     /// The exchange.
@@ -52,7 +54,7 @@ impl ForwardSettings {
 }
 
 /// The value of the field in a request.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ForwardRequest {
     /// `None` if the field is absent, and `Some(None)` if it is null.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -167,6 +169,15 @@ impl ForwardChange {
         Ok(changed)
     }
 
+    /// Combines the change with that of the subscription.
+    pub(crate) fn with(self, subscription: CatalogCommand) -> Change {
+        Change::Commands(match self {
+            Self::Keep => vec![subscription.into()],
+            Self::Stop(command) => vec![Command::Routing(command), subscription.into()],
+            Self::Start(command) => vec![subscription.into(), Command::Routing(command)],
+        })
+    }
+
     /// Applies the change to a private catalog that has the subscription.
     pub(crate) fn try_on(&self, broker: &Broker, catalog: &mut Catalog) -> Result<(), Problem> {
         match self {
@@ -190,9 +201,9 @@ fn after_change(error: ExchangeError) -> Problem {
 #[derive(Debug, Serialize)]
 pub(crate) struct SubscriptionResponse {
     #[serde(flatten)]
-    view: SubscriptionView,
+    pub(crate) view: SubscriptionView,
     #[serde(skip_serializing_if = "Option::is_none")]
-    forward: Option<ForwardSettings>,
+    pub(crate) forward: Option<ForwardSettings>,
 }
 
 impl SubscriptionResponse {
@@ -202,6 +213,10 @@ impl SubscriptionResponse {
         let subscription = topic.and_then(|topic| topic.subscriptions.get(view.name.as_str()));
         let forward = subscription.and_then(|found| directory.routing.forward(found.entry.id));
         Self { view, forward: forward.map(ForwardSettings::of) }
+    }
+
+    pub(crate) fn tag(&self) -> ETag {
+        ETag::of(&(&self.view.config, &self.forward))
     }
 }
 

@@ -11,12 +11,14 @@ use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
 use broker_core::encoding::arguments;
-use broker_core::exchanges::{ExchangeError, check_command};
+use broker_core::exchanges::ExchangeError;
 use broker_core::handlers::params::ExtendedName;
+use broker_core::handlers::resource::{self, Command, Resource};
 use chassis::Caller;
-use chassis::extract::{Json, Path, Query, Replacement};
+use chassis::extract::{Json, MergePatch, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
+use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
 use http::StatusCode;
 use messaging::catalog::{Catalog, Changed};
@@ -30,7 +32,6 @@ use utoipa::openapi::OpenApi;
 use utoipa::{OpenApi as _, ToSchema};
 
 use super::lists::PrefixQuery;
-use super::put_status;
 use super::settings::invalid;
 
 pub(super) const EXCHANGES: &str = "/v1/exchanges";
@@ -45,7 +46,7 @@ const ALTERNATE_ARGUMENT: &str = "alternate-exchange";
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(EXCHANGES, get(list))
-        .route(EXCHANGE, put_method(put).or_get(show).or_delete(delete))
+        .route(EXCHANGE, put_method(put).or_patch(patch).or_get(show).or_delete(delete))
         .route(EXCHANGE_MESSAGES, post(messages::publish))
         .merge(bindings::router())
 }
@@ -189,6 +190,19 @@ fn view(broker: &Broker, table: &RoutingTable, name: &Name) -> Result<ExchangeVi
     })
 }
 
+struct ExchangeResource<'a>(&'a Name);
+
+impl Resource for ExchangeResource<'_> {
+    fn describe(&self, broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem> {
+        view(broker, catalog.routing(), self.0).map(represent)
+    }
+}
+
+fn represent(view: ExchangeView) -> Representation {
+    let tag = ETag::of(&view.settings);
+    Representation::new(view, tag)
+}
+
 fn no_exchange(name: &Name) -> Problem {
     ExchangeError::from(RoutingError::NoExchange(name.clone())).into()
 }
@@ -203,24 +217,7 @@ pub(super) fn try_command(
     catalog: &mut Catalog,
     command: &RoutingCommand,
 ) -> Result<Changed, Problem> {
-    check_command(catalog, command)?;
-    let reply = catalog.apply(&command.payload(broker.node.now_ms()));
-    reply.map_err(|rejection| Problem::internal(&rejection))
-}
-
-/// Applies a command, or only tries it. Returns its effect and the resulting table.
-async fn change(
-    broker: &Broker,
-    command: RoutingCommand,
-    query: DryRunQuery,
-) -> Result<(Changed, RoutingTable), Problem> {
-    if query.dry_run {
-        let mut catalog = broker.node.current_catalog().await?;
-        let changed = try_command(broker, &mut catalog, &command)?;
-        return Ok((changed, catalog.routing().clone()));
-    }
-    let changed = broker.exchanges.change(command).await?;
-    Ok((changed, broker.node.directory().routing.clone()))
+    Command::Routing(command.clone()).try_on(broker, catalog)
 }
 
 /// Create or replace an exchange
@@ -228,7 +225,7 @@ async fn change(
 /// An exchange routes each published message to the queues, topics and exchanges whose bindings
 /// match. Omitted fields take their defaults, and existing bindings stay. The response is sent once
 /// every live broker has the change. The body may also be an edited response to `GET`.
-#[utoipa::path(put, path = EXCHANGE, tag = "exchanges", params(ExchangeParam, DryRunQuery),
+#[utoipa::path(put, path = EXCHANGE, tag = "exchanges", params(ExchangeParam),
     request_body = ExchangeSettings,
     responses(
         (status = 201, body = ExchangeView, description = "The exchange was created, or would be."),
@@ -240,14 +237,47 @@ async fn change(
 async fn put(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(name)): Path<ExtendedName>,
-    Query(query): Query<DryRunQuery>,
     caller: Caller,
+    options: WriteOptions,
     body: Replacement,
-) -> Result<(StatusCode, Json<ExchangeView>), Problem> {
+) -> Result<Representation, Problem> {
     let settings: ExchangeSettings = body.settings(&[("name", name.as_str())], READ_ONLY)?;
     let command = settings.into_command(&caller, name.clone())?;
-    let (changed, table) = change(&broker, command, query).await?;
-    Ok((put_status(changed), Json(view(&broker, &table, &name)?)))
+    resource::put(&broker, &options, &ExchangeResource(&name), Command::Routing(command)).await
+}
+
+/// Update an exchange
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep their
+/// values, and `null` has the effect of omitting the field from a `PUT`.
+#[utoipa::path(patch, path = EXCHANGE, tag = "exchanges", params(ExchangeParam),
+    request_body(content((ExchangeSettings = "application/merge-patch+json",
+        example = json!({"alternate_exchange": "unrouted"})))),
+    responses(
+        (status = 200, body = ExchangeView, description = "The updated exchange."),
+        (status = 404, description = "`not-found`"),
+        (status = 409, description = "`conflict`: the patch changes the type, or a broker runs an \
+            older release.")))]
+async fn patch(
+    State(broker): State<Arc<Broker>>,
+    Path(ExtendedName(name)): Path<ExtendedName>,
+    caller: Caller,
+    options: WriteOptions,
+    patch: MergePatch,
+) -> Result<Representation, Problem> {
+    let edit = |catalog: &Catalog| {
+        let exchange = catalog.routing().exchange(&name).ok_or_else(|| no_exchange(&name))?;
+        let settings = patch.apply(&ExchangeSettings::of(&exchange.spec))?;
+        let mut command = settings.into_command(&caller, name.clone())?;
+        // JSON does not have the types of AMQP's arguments.
+        if let RoutingCommand::Put { spec, .. } = &mut command
+            && patch.document().get("arguments").is_none()
+        {
+            spec.arguments.clone_from(&exchange.spec.arguments);
+        }
+        Ok(Command::Routing(command).into())
+    };
+    resource::update(&broker, &options, &ExchangeResource(&name), &edit).await
 }
 
 /// Get an exchange
@@ -258,8 +288,8 @@ async fn put(
 async fn show(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(name)): Path<ExtendedName>,
-) -> Result<Json<ExchangeView>, Problem> {
-    view(&broker, &broker.node.complete_directory()?.routing, &name).map(Json)
+) -> Result<Representation, Problem> {
+    view(&broker, &broker.node.complete_directory()?.routing, &name).map(represent)
 }
 
 /// List exchanges
@@ -294,9 +324,11 @@ async fn delete(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(name)): Path<ExtendedName>,
     Query(query): Query<DeleteQuery>,
+    options: WriteOptions,
 ) -> Result<StatusCode, Problem> {
     let deletion = if query.if_unused { Deletion::IfUnused } else { Deletion::Always };
-    match broker.exchanges.delete(name.clone(), deletion).await? {
+    let command = Command::Routing(RoutingCommand::Delete { name: name.clone(), deletion });
+    match resource::delete(&broker, &options, &ExchangeResource(&name), command).await? {
         Changed::Deleted => Ok(StatusCode::NO_CONTENT),
         _ => Err(no_exchange(&name)),
     }
@@ -304,7 +336,7 @@ async fn delete(
 
 #[derive(utoipa::OpenApi)]
 #[openapi(
-    paths(put, show, list, delete, messages::publish),
+    paths(put, patch, show, list, delete, messages::publish),
     components(schemas(ExchangeList, forwarding::ForwardSettings))
 )]
 struct Api;

@@ -1,0 +1,215 @@
+//! Executes the `PUT`, `PATCH` or `DELETE` of a resource in the catalog, with its preconditions or as a dry
+//! run. See [`chassis::resource`].
+
+use api::problem::Code;
+use chassis::problem::Problem;
+use chassis::resource::{Representation, WriteOptions};
+use futures_util::future::BoxFuture;
+use http::StatusCode;
+use messaging::catalog::{Catalog, CatalogRejection, Changed, TopicDefinition};
+
+pub use super::command::Command;
+use crate::broker::Broker;
+use crate::catalog::{CatalogRead, QueueDefinition, try_definition};
+use crate::error::AdminError;
+
+/// An attempt fails only if another change succeeds.
+const MAX_ATTEMPTS: usize = 256;
+
+/// The response to a request for a resource.
+pub type Outcome<'a> = BoxFuture<'a, Result<Representation, Problem>>;
+
+/// Derives a change from the current catalog. It runs again after a concurrent write.
+pub type Edit<'a> = dyn Fn(&Catalog) -> Result<Change, Problem> + Sync + 'a;
+
+/// The topic, queue or other resource that a request addresses.
+pub trait Resource: Sync {
+    /// Returns the resource as `catalog` has it, with empty statistics, or else a 404.
+    fn describe(&self, broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem>;
+
+    /// Returns the resource with its statistics, after a write through this broker.
+    fn read<'a>(&'a self, broker: &'a Broker) -> Outcome<'a> {
+        Box::pin(async move {
+            let catalog = broker.node.local_catalog().await.map_err(AdminError::from)?;
+            self.describe(broker, &catalog)
+        })
+    }
+}
+
+/// A change of one resource.
+pub enum Change {
+    Topic(TopicDefinition),
+    Queue(Box<QueueDefinition>),
+    /// The first command that has an effect is atomic with the precondition. The others follow it.
+    Commands(Vec<Command>),
+}
+
+impl From<Command> for Change {
+    fn from(command: Command) -> Self {
+        Self::Commands(vec![command])
+    }
+}
+
+/// The result of [`execute`].
+struct Executed {
+    status: StatusCode,
+    /// The result of a dry run.
+    planned: Option<Representation>,
+}
+
+/// Creates or replaces a resource with a command that does not depend on its current settings.
+pub fn put<'a>(
+    broker: &'a Broker,
+    options: &'a WriteOptions,
+    resource: &'a dyn Resource,
+    command: Command,
+) -> Outcome<'a> {
+    Box::pin(async move {
+        if !options.is_plain() {
+            return update(broker, options, resource, &|_| Ok(command.clone().into())).await;
+        }
+        let status = put_status(command.commit(broker).await?);
+        Ok(resource.read(broker).await?.with_status(status))
+    })
+}
+
+/// Reads, checks and writes a resource atomically.
+pub fn update<'a>(
+    broker: &'a Broker,
+    options: &'a WriteOptions,
+    resource: &'a dyn Resource,
+    edit: &'a Edit<'a>,
+) -> Outcome<'a> {
+    Box::pin(async move {
+        let Executed { status, planned } = execute(broker, options, resource, edit).await?;
+        let representation = match planned {
+            Some(planned) => planned,
+            None => resource.read(broker).await?,
+        };
+        Ok(representation.with_status(status))
+    })
+}
+
+/// Deletes a resource. Without a precondition, the result for a missing one may be [`Changed::Unchanged`].
+pub fn delete<'a>(
+    broker: &'a Broker,
+    options: &'a WriteOptions,
+    resource: &'a dyn Resource,
+    command: Command,
+) -> BoxFuture<'a, Result<Changed, Problem>> {
+    Box::pin(async move {
+        if options.is_plain() {
+            return command.commit(broker).await;
+        }
+        execute(broker, options, resource, &|_| Ok(command.clone().into())).await?;
+        Ok(Changed::Deleted)
+    })
+}
+
+/// Returns the status of a `PUT` with this effect.
+pub const fn put_status(changed: Changed) -> StatusCode {
+    match changed {
+        Changed::Created => StatusCode::CREATED,
+        Changed::Updated | Changed::Unchanged | Changed::Deleted => StatusCode::OK,
+    }
+}
+
+async fn execute(
+    broker: &Broker,
+    options: &WriteOptions,
+    resource: &dyn Resource,
+    edit: &Edit<'_>,
+) -> Result<Executed, Problem> {
+    for _ in 0..MAX_ATTEMPTS {
+        let read = broker.catalog.read().await?;
+        let current = match resource.describe(broker, &read.catalog) {
+            Ok(current) => Some(current.tag()),
+            Err(_missing) if options.may_create() => None,
+            Err(missing) => return Err(missing),
+        };
+        options.check(current)?;
+        let change = edit(&read.catalog)?;
+        let status = if current.is_some() { StatusCode::OK } else { StatusCode::CREATED };
+        if options.is_dry_run() {
+            let mut catalog = read.catalog;
+            change.try_on(broker, &mut catalog)?;
+            return Ok(Executed { status, planned: Some(resource.describe(broker, &catalog)?) });
+        }
+        if change.try_commit(broker, &read).await? {
+            return Ok(Executed { status, planned: None });
+        }
+    }
+    Err(AdminError::Stale.into())
+}
+
+impl Change {
+    fn try_on(&self, broker: &Broker, catalog: &mut Catalog) -> Result<(), Problem> {
+        match self {
+            Self::Topic(definition) => _ = try_definition(catalog, definition)?,
+            Self::Queue(definition) => {
+                let payload = definition.payload(catalog, broker.node.now_ms())?;
+                catalog.apply(&payload).map_err(AdminError::Catalog)?;
+            }
+            Self::Commands(commands) => {
+                for command in commands {
+                    command.try_on(broker, catalog)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if a concurrent write came first, and nothing was changed.
+    async fn try_commit(&self, broker: &Broker, read: &CatalogRead) -> Result<bool, Problem> {
+        let committed = match self {
+            Self::Topic(topic) => broker.catalog.commit_definition(&read.catalog, topic).await,
+            Self::Queue(queue) => broker.catalog.commit_queue(&read.catalog, queue).await,
+            Self::Commands(commands) => return commit_commands(broker, read, commands).await,
+        };
+        match committed {
+            Ok(_) => Ok(true),
+            Err(AdminError::Stale | AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {
+                Ok(false)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+async fn commit_commands(
+    broker: &Broker,
+    read: &CatalogRead,
+    commands: &[Command],
+) -> Result<bool, Problem> {
+    let mut planned = read.catalog.clone();
+    let mut effective = Vec::new();
+    for command in commands {
+        if command.try_on(broker, &mut planned)? != Changed::Unchanged {
+            effective.push(command);
+        }
+    }
+    if let Some((first, others)) = effective.split_first() {
+        match first.commit_guarded(broker, read).await {
+            Err(AdminError::Stale) => return Ok(false),
+            committed => committed?,
+        }
+        for command in others {
+            command.commit(broker).await.map_err(partly_stored)?;
+        }
+    }
+    // A command without an effect may be the retry of a change that is not in effect everywhere yet.
+    for command in commands {
+        command.settle(broker, &read.catalog).await?;
+    }
+    Ok(true)
+}
+
+/// A part of the change is stored, so the error must not report that nothing was done.
+#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
+fn partly_stored(problem: Problem) -> Problem {
+    let detail = format!(
+        "only a part of the change may be stored; read the settings and retry: {}",
+        problem.details().detail
+    );
+    Problem::new(Code::Indeterminate, detail)
+}

@@ -1,0 +1,144 @@
+//! The writes of a service instance that depend on its current registration: patches, conditional writes
+//! and dry runs.
+
+use api::coordinator::Registered;
+use api::coordinator::latest::{CheckRequest, RegisterRequest};
+use api::problem::Code;
+use chassis::problem::Problem;
+use chassis::resource::{ETag, Representation, WriteOptions};
+
+use super::params::invalid;
+use super::{App, wire};
+use crate::registry::{self, InstanceName};
+use crate::store::{self, KeyRange, LeaseId, Record, Revision};
+
+/// Compare-and-swap attempts of one write before it reports a conflict.
+const MAX_ATTEMPTS: usize = 100;
+
+type Edit<'a> = dyn Fn(RegisterRequest) -> Result<RegisterRequest, Problem> + Sync + 'a;
+
+/// Creates or replaces a registration if the preconditions hold.
+pub(super) async fn replace(
+    app: &App,
+    name: &InstanceName,
+    options: &WriteOptions,
+    new: &RegisterRequest,
+) -> Result<store::Registered, Problem> {
+    for _ in 0..MAX_ATTEMPTS {
+        let record = read_checked(app, name, options).await?;
+        if options.is_dry_run() {
+            registry::authorize_spelling(app.coordinator(), &name.service).await?;
+            return Ok(unchanged(record.as_ref()));
+        }
+        if let Some(entry) =
+            registry::try_replace(app.coordinator(), name, record.as_ref(), new).await?
+        {
+            return Ok(entry);
+        }
+    }
+    Err(contended(name))
+}
+
+/// Replaces a registration with the result of `edit`, atomically.
+pub(super) async fn update(
+    app: &App,
+    name: InstanceName,
+    options: &WriteOptions,
+    edit: &Edit<'_>,
+) -> Result<Representation, Problem> {
+    for _ in 0..MAX_ATTEMPTS {
+        let record = read_checked(app, &name, options).await?.ok_or_else(|| name.not_found())?;
+        let current = registry::instance(&record).ok_or_else(|| name.not_found())?;
+        let mut new = edit(registry::request_of(current.clone()))?;
+        validate(app, &mut new)?;
+        let entry = if options.is_dry_run() {
+            Some(unchanged(Some(&record)))
+        } else {
+            registry::try_update(app.coordinator(), &record, &current, &new).await?
+        };
+        if let Some(entry) = entry {
+            return Ok(represent(name, entry, &new));
+        }
+    }
+    Err(contended(&name))
+}
+
+/// Removes a registration if the preconditions hold.
+pub(super) async fn deregister(
+    app: &App,
+    name: &InstanceName,
+    options: &WriteOptions,
+) -> Result<Revision, Problem> {
+    for _ in 0..MAX_ATTEMPTS {
+        let record = read_checked(app, name, options).await?.ok_or_else(|| name.not_found())?;
+        if let Some(revision) = registry::try_deregister(app.coordinator(), &record).await? {
+            return Ok(revision);
+        }
+    }
+    Err(contended(name))
+}
+
+/// Authorizes a write, and returns the instance's key if the preconditions hold.
+async fn read_checked(
+    app: &App,
+    name: &InstanceName,
+    options: &WriteOptions,
+) -> Result<Option<Record>, Problem> {
+    let key = name.key();
+    let store = app.coordinator().snapshot().await?;
+    app.coordinator().may_write(&store, &KeyRange::One(key.clone()))?;
+    let record = store.mvcc.get(&key).map(|record| Record::clone(record));
+    let current = record.as_ref().and_then(registry::instance).map(registry::request_of);
+    if current.is_none() && !options.may_create() {
+        return Err(name.not_found().into());
+    }
+    options.check(current.as_ref().map(tag))?;
+    Ok(record)
+}
+
+/// The result of a dry run: the current revision, which is 0 for a new instance, and the current lease.
+fn unchanged(record: Option<&Record>) -> store::Registered {
+    store::Registered {
+        revision: record.map_or(Revision(0), |record| record.mod_revision),
+        lease: record.map_or(LeaseId::NONE, |record| record.lease),
+    }
+}
+
+fn contended(InstanceName { service, instance }: &InstanceName) -> Problem {
+    let detail = format!(
+        "cannot update instance `{instance}` of service `{service}`: other clients keep changing \
+         it; retry"
+    );
+    Problem::new(Code::Conflict, detail)
+}
+
+/// Returns the tag of a registration. A change of health changes the revision, but not the tag.
+pub(super) fn tag(request: &RegisterRequest) -> ETag {
+    let RegisterRequest { address, port, tags, meta, check } = request;
+    ETag::of(&(address, port, tags, meta, check.clone().map(CheckRequest::into_parts)))
+}
+
+/// The response to a write that has stored `request`.
+pub(super) fn represent(
+    name: InstanceName,
+    entry: store::Registered,
+    request: &RegisterRequest,
+) -> Representation {
+    Representation::new(registered(name, entry, registry::ttl_seconds(request)), tag(request))
+}
+
+pub(super) fn registered(
+    name: InstanceName,
+    entry: store::Registered,
+    ttl_seconds: Option<u64>,
+) -> Registered {
+    let lease = wire::attached(entry.lease);
+    let InstanceName { service, instance } = name;
+    Registered { service, instance, revision: entry.revision.0, ttl_seconds, lease }
+}
+
+pub(super) fn validate(app: &App, request: &mut RegisterRequest) -> Result<(), Problem> {
+    registry::validate(request).map_err(invalid)?;
+    let RegisterRequest { tags, meta, .. } = &*request;
+    app.check_len(tags.iter().chain(meta.keys()).chain(meta.values()).map(String::len).sum())
+}
