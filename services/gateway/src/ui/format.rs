@@ -46,6 +46,11 @@ pub(super) fn bytes(number: u64) -> String {
     format!("{scaled:.decimals$} {}", units[at])
 }
 
+/// `1.0 KiB (1 024 bytes)`.
+pub(super) fn exact_bytes(number: u64) -> String {
+    format!("{} ({} bytes)", bytes(number), count(number))
+}
+
 /// `850 ms`, `12 s`, `3 min`, `2 h`, `5 d`.
 pub(super) fn seconds(seconds: f64) -> String {
     match seconds {

@@ -13,9 +13,11 @@ const LISTED_DEATHS: usize = 5;
 
 /// Renders nothing for a message that was never dead-lettered. `id` must be unique on the page.
 pub(super) fn render(id: &str, origin: Option<&DeadLetter>, decoded: &DecodedAttributes) -> Markup {
+    let newest_death = decoded.deaths.first();
+    let origin = origin.filter(|origin| !newest_death.is_some_and(|entry| repeats(entry, origin)));
     html! {
         @if let Some(origin) = origin { div { (origin_line(origin)) } }
-        @for entry in decoded.deaths.iter().take(LISTED_DEATHS) { div data-testid="death" { (death_line(entry)) } }
+        @for entry in decoded.deaths.iter().take(LISTED_DEATHS) { div { (death_line(entry)) } }
         @if !decoded.deaths.is_empty() {
             details id={ "x-death-" (id) } {
                 summary.quiet { "x-death" }
@@ -23,6 +25,13 @@ pub(super) fn render(id: &str, origin: Option<&DeadLetter>, decoded: &DecodedAtt
             }
         }
     }
+}
+
+/// Returns true if an entry of `x-death` describes the same move as the broker's own record.
+fn repeats(entry: &FieldTable, origin: &DeadLetter) -> bool {
+    let queue = entry.get("queue");
+    let name = queue.as_ref().and_then(Value::as_str);
+    origin.failure.is_none() && name.is_some_and(|name| origin.source == format!("queue/{name}"))
 }
 
 fn origin_line(origin: &DeadLetter) -> Markup {

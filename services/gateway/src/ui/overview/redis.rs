@@ -74,7 +74,7 @@ impl RedisState {
     }
 
     fn pubsub(&self) -> Markup {
-        if self.0.iter().all(|state| state.pubsub.is_none()) {
+        if self.0.iter().all(|state| state.pubsub.as_ref().is_none_or(PubSub::is_unused)) {
             return html! {};
         }
         html! {
@@ -97,6 +97,14 @@ impl RedisState {
 }
 
 impl PubSub {
+    /// Returns true if the node has nothing to report: no fault, no subscribers and no messages.
+    const fn is_unused(&self) -> bool {
+        self.connected
+            && self.subscribers == 0
+            && self.published_messages == 0
+            && self.delivered_messages == 0
+    }
+
     fn row(&self, node: &str) -> Markup {
         let counts = [
             self.subscribers,
@@ -134,6 +142,11 @@ mod tests {
     #[test]
     fn nodes_of_earlier_release_add_nothing() {
         assert_eq!(render(json!([{ "node": "r1" }])), "");
+    }
+
+    #[test]
+    fn unused_pubsub_adds_nothing() {
+        assert_eq!(render(json!([{ "node": "r1", "pubsub": { "connected": true } }])), "");
     }
 
     #[test]

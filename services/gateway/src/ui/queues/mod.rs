@@ -160,7 +160,7 @@ fn settings(details: &QueueDetails) -> Markup {
         ("Delay", format::maybe(spec.delay_ms, |ms| format!("{ms} ms"))),
         ("Deduplication window", format::maybe(spec.dedup_window_seconds, seconds)),
         ("Capacity (messages)", format::limit(spec.capacity.messages.map(format::count))),
-        ("Capacity (bytes)", format::limit(spec.capacity.bytes.map(format::count))),
+        ("Capacity (size)", format::limit(spec.capacity.bytes.map(format::exact_bytes))),
         ("Overflow", overflow.to_owned()),
         ("Max in flight", format::limit(spec.max_in_flight.map(format::count))),
         ("Max priority", format::maybe(spec.max_priority, |priority| priority.to_string())),

@@ -88,7 +88,6 @@ pub(super) async fn detail(
             nav.pager aria-label="Messages" {
                 @if !before.is_empty() { a href={ (paths::topic(&name)) "#messages" } { "Newest" } }
                 @if let Some(older) = next { a href={ (paths::topic(&name)) "/messages?before=" (older) } { "Older" } }
-                a href={ (paths::topic(&name)) "/messages" } { "Find by offset, time or key" }
             }
         },
         Err(problem) => html! { p.problem { (problem.details().detail) } },
@@ -101,7 +100,8 @@ pub(super) async fn detail(
     let main = html! {
         (heading(&html! { "Topic " (topic.name) }, &delete_button(Kind::Topic)))
         nav.tabs aria-label="Sections" {
-            a href="#messages" { "Messages" } a href="#subscriptions" { "Subscriptions" } a href="#consumer-groups" { "Kafka groups" }
+            a href="#messages" { "Messages" } a href={ (paths::topic(&name)) "/messages" } { "Find messages" }
+            a href="#subscriptions" { "Subscriptions" } a href="#consumer-groups" { "Kafka groups" }
             a href="#consumers" { "Consumers" } a href="#settings" { "Settings" } a href="#partitions" { "Partitions" }
             @if context.shows_actions() { a href="#publish" { "Publish" } }
         }
@@ -145,10 +145,12 @@ fn replicas(topic: &TopicView) -> Markup {
 
 fn settings(detail: &TopicDetail) -> Markup {
     let TopicDetail { topic, key_hash, kafka_settings, .. } = detail;
-    let size = |bytes| format!("{} ({} bytes)", format::bytes(bytes), format::count(bytes));
     let facts = [
         ("Retention time", format::limit(topic.retention.seconds.map(format::exact_seconds))),
-        ("Retention size per partition", format::limit(topic.retention.bytes.map(size))),
+        (
+            "Retention size per partition",
+            format::limit(topic.retention.bytes.map(format::exact_bytes)),
+        ),
         ("Compacted", format::yes_or_no(topic.compact_by_key)),
         (
             "Key hash",
