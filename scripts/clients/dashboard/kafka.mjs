@@ -59,7 +59,7 @@ export async function testKafkaPages(page) {
     await page.goto(`${base}/ui/topics/ledger`);
     const shown = await page.locator("#settings").innerText();
     assert.match(shown, /Compacted\s+yes[^]*compression\.type\s+zstd\s+follower\S+\s+empty\s+leader\S+\s+0:1,1:1,\S+…\s+min\.compaction\.lag\.ms\s+86400000/);
-    await page.getByText("No messages in this range.").waitFor();
+    await page.locator("#messages[hidden]").waitFor({ state: "attached" });
     await page.locator("#partitions dl div", { hasText: /Awaiting compaction\s*\d+ B/ }).waitFor();
   });
 

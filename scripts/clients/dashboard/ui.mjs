@@ -8,10 +8,12 @@ import {
   step,
 } from "./browser.mjs";
 import { testConsumers } from "./consumers.mjs";
+import { testDeletion } from "./deletion.mjs";
 import { EXCHANGE_PAGE, QUEUE_PAGE, testExchanges } from "./exchanges.mjs";
 import { GROUP_PAGE, testAbort, testKafkaPages } from "./kafka.mjs";
 import { testKeys } from "./keys.mjs";
 import { testLiveSubjects } from "./live.mjs";
+import { DEAD_LETTER_PAGE, testMessages } from "./messages.mjs";
 
 const isDown = (page, name) => page.locator(`[data-testid="node-${name}"] .unreachable`).waitFor({ state: "attached" });
 const PAGES = [
@@ -19,6 +21,7 @@ const PAGES = [
   "/topics", "/topics/events", "/topics/events/messages?key=order:1", "/topics/events/subscriptions/live",
   "/queues", "/queues/jobs", "/consumer-groups", "/consumer-groups/kafka?group=billing/eu", "/transactions",
   "/topics/ledger", GROUP_PAGE, "/exchanges", EXCHANGE_PAGE, QUEUE_PAGE, "/live",
+  DEAD_LETTER_PAGE, "/queues/shop.orders", "/topics/clicks", "/delete?kind=topic&name=events",
   "/store", "/store/key?key=session:1", "/store/key?key=scores",
   "/keys", "/leases", "/locks", "/services", "/routes", "/routes/shop", "/methods", "/upstreams",
 ];
@@ -65,14 +68,14 @@ try {
   await step("a message is published with the keyboard alone", async () => {
     await page.goto(`${base}/ui/topics/orders`);
     // Somebody leads each partition, in a term.
-    await page.waitForFunction(() => /^[1-9]/.test(document.querySelector("tbody td:nth-child(3)").innerText));
+    await page.waitForFunction(() => /^[1-9]/.test(document.querySelector("#partitions td:nth-child(3)").innerText));
     await page.locator('textarea[name="data"]').focus();
     await page.keyboard.type('{"sku": "A-7"}');
     for (const _ of ["type", "key", "button"]) await page.keyboard.press("Tab");
     await page.keyboard.press("Enter");
     await page.getByText("Message stored.").waitFor();
     assert.match(await page.getByTestId("message").first().innerText(), /A-7/);
-    assert.match(await page.locator("#partitions dl").innerText(), /Oldest\s+\d+ (ms|s|min)/);
+    assert.match(await page.locator("#statistics").innerText(), /Oldest\s+\d+ (ms|s|min)/);
   });
 
   await step("what comes is shown without loading the page again, and drawn", async () => {
@@ -103,6 +106,8 @@ try {
   await testKafkaPages(page);
   await testExchanges(page);
   await testLiveSubjects(page);
+  await testMessages(page);
+  await testDeletion(page);
 
   await step("keys, locks and routes are shown as text, without secrets", async () => {
     for (const [path, expected] of [["keys", /<img src=x>[^]*bin\/\\xff/], ["locks", /jobs\/<nightly>\s+worker-1/], ["routes", /shop[^]*1 of 1 up/]]) {
