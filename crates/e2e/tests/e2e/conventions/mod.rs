@@ -172,7 +172,7 @@ impl Subject<'_> {
         let Resource { path, change, .. } = self.resource;
         let write = async |n: u64| {
             let node = self.nodes[usize::try_from(n).unwrap() % self.nodes.len()];
-            let (method, body) = if n % 2 == 0 {
+            let (method, body) = if n.is_multiple_of(2) {
                 (Method::PUT, self.settings(n))
             } else {
                 (Method::PATCH, change(n))
