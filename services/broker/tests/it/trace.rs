@@ -278,7 +278,11 @@ async fn healthy_cluster_has_no_failed_span() {
     }
     for node in 0..3 {
         traces.push(call(node, Method::POST, "/v1/topics/t/messages", json!(node)).await);
-        traces.push(call(node, Method::POST, PULL, json!({ "wait_seconds": 20 })).await);
+        // The pull of a single message keeps the spans of its request only for a traced caller.
+        let caller = TraceContext { sampled: true, ..TraceContext::random() };
+        let pull = cluster.request(node, Method::POST, PULL).header("traceparent", caller.text());
+        let pulled = pull.json(&json!({ "wait_seconds": 20 })).send_when_available().await;
+        traces.push(trace_of(&pulled.error_for_status().unwrap()));
     }
     cluster.stop().await;
     let spans: Vec<_> = traces.into_iter().flat_map(|trace| recorder.trace(trace)).collect();

@@ -98,6 +98,14 @@ async fn place_order(brokers: &TracedBrokers, traceparent: Option<&str>) -> Rece
     .await;
     commit(brokers, fetched_from, 1).await;
     let webhook = tokio::time::timeout(TIMEOUT, calls.recv()).await.unwrap().unwrap();
+    // The next leader would deliver a message again whose ack is not stored when its broker stops.
+    for subscription in ["mail", "pack"] {
+        let path = format!("/v1/topics/orders/subscriptions/{subscription}");
+        eventually("the order is acknowledged", async || {
+            brokers.call(Method::GET, &path, Value::Null).await["stats"]["acked"] == 1
+        })
+        .await;
+    }
     ReceivedContexts { amqp, kafka, webhook }
 }
 

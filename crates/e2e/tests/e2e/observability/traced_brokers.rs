@@ -64,7 +64,8 @@ impl TracedBrokers {
     pub(super) async fn call(&self, method: Method, path: &str, body: Value) -> Value {
         let node = &self.nodes[0];
         eventually(path, async || {
-            let request = node.client().request(method.clone(), node.url(path)).json(&body);
+            let request = node.client().request(method.clone(), node.url(path));
+            let request = if body.is_null() { request } else { request.json(&body) };
             let response = request.send().await.map_err(|error| error.to_string())?;
             let is_success = response.status().is_success();
             let text = response.text().await.unwrap();
