@@ -137,7 +137,7 @@ impl ClockFile {
             let should_sync =
                 synced_skew.is_none_or(|synced_skew| synced_skew.abs_diff(skew) > TOLERANCE_MS);
             let file = self.clone();
-            let saved = tokio::task::spawn_blocking(move || file.save(&reading, should_sync)).await;
+            let saved = erased::spawn_blocking(move || file.save(&reading, should_sync)).await;
             let saved = saved.unwrap_or_else(|error| Err(error.into()));
             match &saved {
                 Ok(()) if should_sync => synced_skew = Some(skew),

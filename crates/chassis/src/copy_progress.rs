@@ -37,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::copy_progress::{CopyProgress, CopyStatus};
+use erased::SortErased as _;
 pub use resilience::copy_progress::{CopyHandle, CopyKind, CopyReport, CopySubject, CopyTracker};
 use telemetry::metrics::Registry;
 
@@ -94,7 +95,7 @@ impl DescribedCopies {
         if reports.is_empty() {
             return Ok(());
         }
-        reports.sort_by_key(|report| report.is_queued);
+        reports.sort_erased_by_key(|report| report.is_queued);
         let described = reports.iter().take(MAX_DESCRIBED);
         let mut parts: Vec<_> =
             described.map(|report| (self.describe)(report).to_string()).collect();

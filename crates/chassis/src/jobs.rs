@@ -13,6 +13,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use erased::SpawnErased as _;
 use futures_util::FutureExt as _;
 use telemetry::metrics::{Counter, Family, Registry};
 use tokio::time::Instant;
@@ -115,14 +116,14 @@ impl Jobs {
     {
         let job = self.register(name);
         let running = AssertUnwindSafe(job_loop(job.clone()).boxed()).catch_unwind();
-        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
+        self.tasks.spawn_until(self.stop.clone(), async move {
             if running.await.is_err() {
                 lock(&job.state).has_panicked = true;
                 // Keeps the job registered.
                 std::future::pending::<()>().await;
             }
             drop(job);
-        }));
+        });
     }
 
     /// Registers a job that has a task or thread already.
@@ -147,7 +148,7 @@ impl Jobs {
         let probe: Arc<StallProbe> = Arc::new(probe);
         lock(&self.table.probes).insert(name, Arc::downgrade(&probe));
         let stop = self.stop.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_erased(async move {
             stop.cancelled().await;
             drop(probe);
         });

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use erased::SpawnErased as _;
 use serde::{Deserialize, Serialize};
 use storage::Scrub;
 use tokio::runtime::Handle;
@@ -110,7 +111,7 @@ pub fn spawn<C>(
             sleep(if has_passed { interval } else { interval.min(MAX_FIRST_DELAY) }).await;
             let target = Arc::clone(&target);
             let mut pace = pace.clone();
-            let pass = tasks.spawn_blocking(move || target.scrub(&mut pace));
+            let pass = tasks.spawn_blocking_erased(move || target.scrub(&mut pace));
             has_passed = job.run(async { pass.await.map_err(io::Error::from)? }).await.is_ok();
             if has_passed {
                 passes.inc();

@@ -60,7 +60,7 @@ pub(crate) async fn fetch<T: DeserializeOwned>(request: typed::Request<T>) -> an
 
 /// Parses a response as the type of its operation.
 pub(crate) fn parse<T: DeserializeOwned>(response: &typed::Response<T>) -> anyhow::Result<T> {
-    serde_json::from_slice(&response.reply().body).context(UNEXPECTED_RESPONSE)
+    erased::from_json(&response.reply().body).context(UNEXPECTED_RESPONSE)
 }
 
 /// Parses a response as untyped JSON, which keeps the fields that this version does not know. An
@@ -68,7 +68,7 @@ pub(crate) fn parse<T: DeserializeOwned>(response: &typed::Response<T>) -> anyho
 pub(crate) fn json_value<T>(response: &typed::Response<T>) -> anyhow::Result<Value> {
     match &*response.reply().body {
         [] => Ok(Value::Null),
-        body => serde_json::from_slice(body).context(UNEXPECTED_RESPONSE),
+        body => erased::from_json(body).context(UNEXPECTED_RESPONSE),
     }
 }
 

@@ -7,6 +7,7 @@ use std::error::Error;
 use std::io;
 use std::time::Duration;
 
+use erased::boxed;
 use http::Uri;
 use hyper::body::Body;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -124,6 +125,7 @@ impl PeerAddress {
         matches!(self.connect(limit).await, Err(DialError::Refused))
     }
 
+    #[boxed]
     async fn connect(&self, limit: Duration) -> Result<TcpStream, DialError> {
         let connecting = async {
             let mut last_error = None;

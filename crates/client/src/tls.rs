@@ -175,8 +175,7 @@ impl TlsConfig {
     async fn build(&self) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         if !self.is_private
-            && let Ok(system) =
-                tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await
+            && let Ok(system) = erased::spawn_blocking(rustls_native_certs::load_native_certs).await
         {
             if system.certs.is_empty() {
                 let errors = system.errors;

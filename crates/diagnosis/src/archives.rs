@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::archive_status::{ARCHIVE_STATUS, ArchiveStatus, ArchiveStatusResponse};
-use futures_util::future::join_all;
+use erased::join_all;
 
 use crate::{Fetcher, Finding, Target};
 

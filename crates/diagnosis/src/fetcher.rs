@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use client::http::{Client, Config, Path, Query, Reply};
 use client::{Error, TlsConfig, Url};
+use erased::boxed;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::{HeaderValue, Method};
@@ -54,6 +55,7 @@ impl Fetcher {
     /// # Errors
     ///
     /// If there is no response, or its status is not a success.
+    #[boxed]
     pub async fn get(&self, base: &str, target: &str) -> Result<Reply, Error> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let call = self.client(base)?.call(Method::GET, Path::encoded(path));
@@ -79,6 +81,7 @@ impl Fetcher {
     }
 
     /// Returns the first node that reports itself ready, or else one that responds at all.
+    #[boxed]
     pub async fn first_ready(&self, nodes: Vec<String>) -> Option<String> {
         let anonymous = self.with_authorization(None);
         let mut probes = FuturesUnordered::new();

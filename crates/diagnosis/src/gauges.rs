@@ -1,6 +1,6 @@
 //! The facts about a node that only its metrics have.
 
-use futures_util::future::join_all;
+use erased::join_all;
 
 use crate::{Fetcher, Target};
 

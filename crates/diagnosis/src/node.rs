@@ -4,7 +4,7 @@ use api::gateway::{EndpointHealth, EndpointView, UpstreamList};
 use api::replica::ReplicationStatus;
 use api::{broker, coordinator};
 use client::Error;
-use futures_util::future::join_all;
+use erased::{SortErased as _, boxed, join_all};
 use serde::Deserialize;
 
 use crate::conflict::conflict_kind;
@@ -43,7 +43,7 @@ impl Target {
                 targets.push(Self { service, url, name, endpoint: Some(endpoint.clone()) });
             }
         }
-        targets.sort_by(|a, b| (a.service, &a.url).cmp(&(b.service, &b.url)));
+        targets.sort_erased_by(|a, b| (a.service, &a.url).cmp(&(b.service, &b.url)));
         targets
     }
 
@@ -87,9 +87,10 @@ impl Readiness {
     /// # Errors
     ///
     /// If there is no response, or it is not a readiness report.
+    #[boxed]
     pub async fn fetch(fetcher: &Fetcher, url: &str) -> Result<Self, Error> {
         fetcher.json(url, "/readyz?verbose").await.or_else(|error| {
-            error.body().and_then(|body| serde_json::from_slice(body).ok()).ok_or(error)
+            error.body().and_then(|body| erased::from_json(body).ok()).ok_or(error)
         })
     }
 }
@@ -127,6 +128,7 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
+    #[boxed]
     async fn fetch(fetcher: &Fetcher, mut target: Target) -> Self {
         let url = target.url.as_str();
         let (readiness, version, status) = tokio::join!(
@@ -195,6 +197,7 @@ pub struct Nodes {
 
 impl Nodes {
     /// Queries all targets concurrently.
+    #[boxed]
     pub async fn fetch(fetcher: &Fetcher, targets: Vec<Target>) -> Self {
         let mut requests = Vec::new();
         for target in targets {

@@ -2,7 +2,7 @@
 
 use api::coordinator::latest::ServiceInstances;
 use api::coordinator::{SERVICES as SERVICES_PATH, ServiceList};
-use futures_util::future::join_all;
+use erased::join_all;
 
 use crate::optional::{Omission, OptionalQueries};
 use crate::text::path_segment;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use api::gateway::latest::RouteView;
+use erased::{SortErased as _, boxed, join_all};
 use api::problem::Code;
 use api::replica::{ReplicationStatus, Verification};
 use api::{broker, coordinator};
 use client::Error;
-use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 use crate::checks::growth::{StoredData, check_growth};
@@ -69,11 +69,12 @@ pub struct Survey {
 
 impl Survey {
     /// Queries the services, and `targets` individually.
-    pub async fn collect(
-        fetcher: &Fetcher,
+    #[boxed]
+    pub async fn collect<'a>(
+        fetcher: &'a Fetcher,
         gateway: GatewayState,
         targets: Vec<Target>,
-        access: Access<'_>,
+        access: Access<'a>,
     ) -> Self {
         #[expect(clippy::disallowed_methods, reason = "the CLI has no injectable clock")]
         let now = SystemTime::now();
@@ -207,7 +208,7 @@ impl Survey {
         if !findings.iter().any(|finding| finding.grave) {
             findings.extend(self.skipped_checks());
         }
-        findings.sort_by_key(|finding| !finding.grave);
+        findings.sort_erased_by_key(|finding| !finding.grave);
         findings
     }
 

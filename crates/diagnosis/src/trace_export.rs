@@ -1,6 +1,6 @@
 //! Tests the span exporter of each node.
 
-use futures_util::future::join_all;
+use erased::{boxed, join_all};
 
 use crate::{Check, Fetcher, Nodes, Readiness, Target};
 
@@ -18,6 +18,7 @@ pub struct ExportTests {
 
 impl ExportTests {
     /// Makes the gateway at `gateway_url` and each target send its collector a request without spans.
+    #[boxed]
     pub async fn run(fetcher: &Fetcher, gateway_url: &str, targets: &[Target]) -> Self {
         let (gateway, nodes) =
             tokio::join!(Box::pin(test(fetcher, gateway_url)), Self::of_nodes(fetcher, targets));
@@ -25,6 +26,7 @@ impl ExportTests {
     }
 
     /// Like [`Self::run`], for a service without a gateway.
+    #[boxed]
     pub async fn of_nodes(fetcher: &Fetcher, targets: &[Target]) -> Self {
         let mut tests = Vec::new();
         for Target { url, .. } in targets {

@@ -226,7 +226,7 @@ impl Authenticator {
         let waiting = waiting.map_err(|_full| Failure::Overloaded)?;
         let hashing = Arc::clone(&self.0.hashing).acquire_owned().await;
         let hashing = hashing.map_err(|_closed| Failure::Stopped)?;
-        let hashed = tokio::task::spawn_blocking(move || {
+        let hashed = erased::spawn_blocking(move || {
             // Hold the permits until the hash is done, even if the request is cancelled.
             let _permits = (waiting, hashing);
             derive(&params, &password)

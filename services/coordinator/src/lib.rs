@@ -77,6 +77,7 @@ use chassis::archive_status::ArchiveMonitor;
 use chassis::config::Listener;
 use chassis::jobs::Jobs;
 use chassis::{Context, Service, StartError};
+use erased::SpawnErased as _;
 use futures_util::FutureExt as _;
 
 use cluster::member::Member;
@@ -135,9 +136,10 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let invalid_data_dir = member.monitor_data_dir().await;
 
     let stop = || context.stop.clone();
-    context.tasks.spawn(authn::refresh_tokens(coordinator.clone(), used_tokens, stop()));
-    context.tasks.spawn(release_recent_history(shared_store.clone(), stop()));
-    context.tasks.spawn(Publisher { group, shared_store, subscriptions, snapshots }.run(stop()));
+    context.tasks.spawn_erased(authn::refresh_tokens(coordinator.clone(), used_tokens, stop()));
+    context.tasks.spawn_erased(release_recent_history(shared_store.clone(), stop()));
+    let publisher = Publisher { group, shared_store, subscriptions, snapshots };
+    context.tasks.spawn_erased(publisher.run(stop()));
     let jobs = Jobs::new(&context);
     let check = cluster::readiness::register(&context, &local.groups, &coordinator);
     maintenance::start(&jobs, &coordinator, config, leader_init, check);
@@ -145,7 +147,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     jobs.spawn("repair", |_| local.groups.clone().repair());
     chassis::scrub::spawn(&context, &jobs, config.scrub, Arc::new(local.groups.clone()));
     start_health_checks(&jobs, coordinator.clone(), config)?;
-    context.tasks.spawn(member.clone().step_down_on_drain(context.draining.clone()));
+    context.tasks.spawn_erased(member.clone().step_down_on_drain(context.draining.clone()));
 
     let removed = member.maintain(&context);
     let fenced = local.startup.fenced(&local.groups);
@@ -165,9 +167,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         openapi: handlers::openapi(),
         failed: Box::pin(async move {
             tokio::select! {
-                failure = failed => {
-                    format!("{failure}; acknowledged writes are safe, restart the node")
-                }
+                failure = failed => format!("{failure}; acknowledged writes are safe, restart the node"),
                 failure = ended => {
                     format!("{failure}; keep the data directory and restart the node, which \
                         rebuilds corrupt data from other members if there are any")

@@ -203,7 +203,7 @@ impl AccessLog {
                 Ok(file) => current.store(Arc::new(file)),
                 Err(error) => tracing::error!(path, %error, "cannot reopen the access log"),
             };
-            let _ = tokio::task::spawn_blocking(reopen).await;
+            let _ = erased::spawn_blocking(reopen).await;
         }
     }
 }

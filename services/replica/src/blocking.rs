@@ -4,6 +4,6 @@
 pub(crate) fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = T> {
-    let task = tokio::task::spawn_blocking(work);
+    let task = erased::spawn_blocking(work);
     async { task.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())) }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use api::replica::{Verification, VerifiedNode};
 use chassis::problem::chain;
-use futures_util::future::join_all;
+use erased::{SortErased as _, join_all};
 use replication::divergence::{DigestReport, Finding, assess};
 use replication::{Hash, Index, MemberId, Position};
 use tokio::sync::Notify;
@@ -397,7 +397,7 @@ impl DivergenceChecker {
         let others = self.members.all().map(|member| self.verify_member(member, operation, left));
         let (own, mut nodes) = tokio::join!(own, join_all(others));
         nodes.push(own);
-        nodes.sort_by(|one, other| one.node.cmp(&other.node));
+        nodes.sort_erased_by(|one, other| one.node.cmp(&other.node));
         let first = nodes[0].clone();
         let is_equal = |node: &VerifiedNode| {
             let same = node.digest == first.digest && node.history == first.history;

@@ -82,6 +82,7 @@ use chassis::copy_progress::{self, CopyTracker};
 use chassis::jobs::Jobs;
 use chassis::problem::chain;
 use chassis::{Context, ProcessArgs, Service, StartError};
+use erased::SpawnErased as _;
 use futures_util::FutureExt as _;
 use telemetry::trace::WithContext as _;
 use tokio::sync::{oneshot, watch};
@@ -156,7 +157,9 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let (replica, lease_task) = assemble(&context, &driver, handle, &members, &dir)?;
     let Shared { view, inbox, survey, promotion, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);
-    context.tasks.spawn(survey.clone().report_health(context.health.clone(), context.stop.clone()));
+    context
+        .tasks
+        .spawn_erased(survey.clone().report_health(context.health.clone(), context.stop.clone()));
     record_time(&context, replica.shared.time.clone());
     let jobs = Jobs::new(&context);
     spawn_supervision(&context, &jobs, &replica, &driver, &members);
@@ -332,7 +335,7 @@ fn spawn_failover(
     was_primary: bool,
 ) {
     if let Some(lease_task) = lease_task {
-        context.tasks.spawn(lease_task.run(context.draining.clone()).untraced());
+        context.tasks.spawn_erased(lease_task.run(context.draining.clone()).untraced());
     } else if promotion.elects() {
         let is_responsible = was_primary || context.config.replication.role == Role::Primary;
         spawn_until_stop(context, promotion.clone().resume(is_responsible));
@@ -342,16 +345,16 @@ fn spawn_failover(
 /// Records the group time for the next start.
 fn record_time(context: &Context<Settings>, time: time::GroupTime) {
     let file = ClockFile::new(&context.config.base.data_dir, context.clock.clone());
-    context.tasks.spawn(file.record(move || time.now_ms(), context.stop.clone()));
+    context.tasks.spawn_erased(file.record(move || time.now_ms(), context.stop.clone()));
 }
 
 /// Spawns the driver. The receiver yields a fatal error.
 fn spawn_driver(driver: Driver, context: &Context<Settings>) -> oneshot::Receiver<String> {
     let growth_file = GrowthFile::new(&context.config.base.data_dir, context.clock.clone());
-    context.tasks.spawn(growth_file.record(driver.stored_growth.subscribe()));
+    context.tasks.spawn_erased(growth_file.record(driver.stored_growth.subscribe()));
     let (failed, failure) = oneshot::channel();
     let stop = context.stop.clone();
-    context.tasks.spawn(async move {
+    context.tasks.spawn_erased(async move {
         match driver.run(stop.clone()).await {
             // Keep the sender alive during a graceful shutdown.
             Ok(()) => stop.cancelled().await,
@@ -375,5 +378,5 @@ async fn wait_until_open(
 }
 
 fn spawn_until_stop(context: &Context<Settings>, task: impl Future<Output = ()> + Send + 'static) {
-    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(task));
+    context.tasks.spawn_until(context.stop.clone(), task);
 }

@@ -55,6 +55,7 @@ impl<T: DeserializeOwned> WithUnknownFields<T> {
     /// # Errors
     ///
     /// Fails if a known field is missing or invalid. The error names the field.
+    #[inline(never)]
     pub fn from_value(json: Value) -> Result<Self, serde_json::Error> {
         let unknown = RefCell::default();
         let known = serde_path_to_error::deserialize(Collector::new(json, &unknown))
@@ -62,6 +63,16 @@ impl<T: DeserializeOwned> WithUnknownFields<T> {
         Ok(Self { known, unknown: unknown.into_inner() })
     }
 }
+
+type Decoder<T> = fn(Value) -> Result<WithUnknownFields<T>, serde_json::Error>;
+
+/// Compiles the largest decoders in this crate, which is optimized for size. Other crates use these
+/// copies, because the function is never inlined.
+#[expect(dead_code, reason = "only the compiler reads it")]
+static SHARED_DECODERS: (
+    Decoder<crate::gateway::latest::RouteSpec>,
+    Decoder<crate::gateway::MethodSpec>,
+) = (WithUnknownFields::from_value, WithUnknownFields::from_value);
 
 impl UnknownField {
     /// Returns the name of the field within its object.

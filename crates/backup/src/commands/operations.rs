@@ -6,6 +6,7 @@ use anyhow::Result;
 use archive::{Frame, Operation, Target};
 use cli::companion::SharedArgs;
 use cli::output::{Output, Table, note};
+use erased::SortErased as _;
 use serde::Serialize;
 use telemetry::escape;
 
@@ -137,7 +138,7 @@ pub(crate) async fn search(
             next = header.previous_operations.filter(|_| !is_too_old);
         }
     }
-    rows.sort_by_key(|row| std::cmp::Reverse(row.time_ms));
+    rows.sort_erased_by_key(|row| std::cmp::Reverse(row.time_ms));
     rows.truncate(limit);
     rows.reverse();
     Ok(rows)

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use cli::companion::SharedArgs;
 use client::Url;
 use client::http::{Client, Config, Method};
-use futures_util::future::join_all;
+use erased::join_all;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use serde_json::Value;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::archive_status::{ArchiveStatus, ArchiveStatusResponse};
+use erased::SpawnErased as _;
 use telemetry::metrics::Registry;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
@@ -41,7 +42,7 @@ impl ArchiveMonitor {
         let monitor = Self::open(data_dir, context.clock.clone());
         monitor.register_metrics(&context.metrics);
         let changes = monitor.status.subscribe();
-        context.tasks.spawn(monitor.clone().save_changes(changes, context.stop.clone()));
+        context.tasks.spawn_erased(monitor.clone().save_changes(changes, context.stop.clone()));
         monitor
     }
 
@@ -123,7 +124,7 @@ impl ArchiveMonitor {
     async fn save(&self) -> io::Result<()> {
         let path = Arc::clone(&self.path).lock_owned().await;
         let status = *self.status.borrow();
-        tokio::task::spawn_blocking(move || file::save(&path, status)).await?
+        erased::spawn_blocking(move || file::save(&path, status)).await?
     }
 }
 

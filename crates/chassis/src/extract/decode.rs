@@ -50,8 +50,8 @@ enum Position {
 }
 
 fn decode<T: DeserializeOwned>(json: &[u8], position: Position) -> Result<T, Problem> {
-    serde_json::from_slice(json).map_err(|error| {
-        let decode_again: Decoder = |json| serde_json::from_slice::<T>(json).err();
+    erased::from_json(json).map_err(|error| {
+        let decode_again: Decoder = |json| erased::from_json::<T>(json).err();
         invalid_json(json, &error, decode_again, position)
     })
 }

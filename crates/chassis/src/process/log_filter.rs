@@ -1,5 +1,7 @@
 //! Keeps a `log.level` working that names a module which has since moved into another crate.
 
+use erased::SortErased as _;
+
 use crate::config::MovedModule;
 
 /// Returns `filter` with an additional directive for the current path of each moved module that it
@@ -8,7 +10,7 @@ pub(super) fn with_current_paths(filter: &str, moved_modules: &[MovedModule]) ->
     let mut directives: Vec<(&str, &str)> =
         filter.split(',').filter_map(|directive| directive.split_once('=')).collect();
     // Of two directives for one target, the later applies, so the more specific one must follow.
-    directives.sort_by_key(|(target, _)| target.len());
+    directives.sort_erased_by_key(|(target, _)| target.len());
 
     let mut extended = String::new();
     for (target, level) in directives {

@@ -5,6 +5,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use erased::SortErased as _;
+
 use crate::health::{Finding, Health};
 
 /// A send blocks while the receiver's queue is full.
@@ -50,7 +52,7 @@ impl Drop for StartExtension {
 fn status(health: &Health) -> String {
     let failing = health.findings().into_iter().filter(Finding::blocks_readiness);
     let mut reasons: Vec<String> = failing.filter_map(|finding| finding.failure).collect();
-    reasons.sort();
+    reasons.sort_erased();
     reasons.dedup();
     reasons.join("; ").replace('\n', " ")
 }

@@ -35,7 +35,7 @@ impl Progress {
             let path = data_dir.join(FILE);
             let queue_check = queue.observe(&wal.stats());
             async move {
-                let written = tokio::task::spawn_blocking(move || probe_file(&path)).await;
+                let written = erased::spawn_blocking(move || probe_file(&path)).await;
                 // The task itself fails only when the runtime shuts down.
                 if let Ok(Err(reason)) = written {
                     return Err(reason);

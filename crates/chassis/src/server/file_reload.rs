@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use erased::SpawnErased as _;
+
 use crate::config::ServiceInfo;
 use crate::context::Context;
 use crate::problem::chain;
@@ -20,7 +22,7 @@ pub(super) fn spawn(
     let reloading = async move {
         while !matches!(tokio::time::timeout(RELOAD_INTERVAL, requests.changed()).await, Ok(Err(_)))
         {
-            match tokio::task::spawn_blocking(reload.clone()).await {
+            match erased::spawn_blocking(reload.clone()).await {
                 Ok(Ok(true)) => tracing::info!(file, "reloaded a changed file"),
                 Ok(Err(error)) => {
                     let error = chain(&error);
@@ -31,7 +33,7 @@ pub(super) fn spawn(
         }
     };
     let stop = context.stop.clone();
-    context.tasks.spawn(async move {
+    context.tasks.spawn_erased(async move {
         stop.run_until_cancelled(reloading).await;
     });
 }

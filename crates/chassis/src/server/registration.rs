@@ -10,6 +10,7 @@ use std::sync::Arc;
 use api::coordinator::InstanceValue;
 use client::etcd::{Credentials, Etcd, Registration, RegistrationConfig};
 use client::{TlsConfig, Url};
+use erased::SpawnErased as _;
 use http::HeaderValue;
 
 use crate::config::facade::Facade as _;
@@ -63,7 +64,7 @@ pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registra
     };
     report_rejection(&registration, context);
     let withdraw = withdraw_while_stalled(registration.clone(), context.progress().clone());
-    tasks.spawn(context.draining.clone().run_until_cancelled_owned(withdraw));
+    tasks.spawn_until(context.draining.clone(), withdraw);
     Ok(Some(registration))
 }
 

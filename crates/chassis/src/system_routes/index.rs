@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use axum::extract::State;
 use axum::response::{Html, IntoResponse, Response};
+use erased::InsertEach as _;
 use http::{HeaderMap, header};
 use serde_json::{Map, json};
 
@@ -43,7 +44,7 @@ pub(super) async fn index(State(state): State<SystemRoutes>, headers: HeaderMap)
         return (vary, policy, Html(page)).into_response();
     }
     let url = |link: &Link| format!("{}{}", prefix.unwrap_or_default(), link.path);
-    let links: Map<_, _> = links.map(|link| (link.name.to_owned(), url(link).into())).collect();
+    let links: Map<_, _> = links.map(|link| (link.name.to_owned(), url(link).into())).insert_each();
     let node = &*state.node;
     let index = json!({ "service": service, "version": VERSION, "node": node, "links": links });
     (vary, Json(index)).into_response()

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio_util::either::Either;
@@ -177,7 +178,7 @@ impl<P: Protocol> Listener<P> {
         let server = Arc::new(Server { listener: self, settings: Arc::new(settings) });
         let weak = WeakServer(Arc::downgrade(&server));
         let stop = context.stop.clone();
-        context.tasks.spawn(async move {
+        context.tasks.spawn_erased(async move {
             stop.cancelled().await;
             drop(server);
         });

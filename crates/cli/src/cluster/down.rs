@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
+use erased::join_all;
 use rustix::process::Pid;
 
 use super::files::{NodeFiles, SHARED_DIRECTORIES};
@@ -40,7 +41,7 @@ pub(crate) async fn stop_all(cluster: &Cluster) -> anyhow::Result<()> {
             }
         }
         // The outcomes are reported afterwards, so that their order does not depend on timing.
-        for (node, outcome) in futures_util::future::join_all(stops).await {
+        for (node, outcome) in join_all(stops).await {
             match outcome {
                 Ok(outcome) => report(&node.files, outcome),
                 Err(error) => result = result.and(Err(error)),

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::ErrorKind;
 
 use anyhow::{Context, bail};
+use erased::SortErased as _;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -96,7 +97,7 @@ impl NodeRecord {
                 Err(error) => crate::output::note!("warning: {error:#}"),
             }
         }
-        records.sort_by_key(|record| (record.service, record.name().to_owned()));
+        records.sort_erased_by_key(|record| (record.service, record.name().to_owned()));
         records
     }
 

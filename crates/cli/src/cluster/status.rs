@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use erased::join_all;
 use rustix::process::Pid;
 use serde_json::{Value, json};
 
@@ -21,8 +22,7 @@ pub(crate) async fn run(cluster: &Cluster, output: Output) -> anyhow::Result<()>
     }
     let http = Http::for_probes();
     let probes = nodes.into_iter().map(|node| probe(&http, node));
-    let rows: Vec<Row> =
-        futures_util::future::join_all(probes).await.into_iter().flatten().collect();
+    let rows: Vec<Row> = join_all(probes).await.into_iter().flatten().collect();
     if output == Output::Json {
         return output.json(&Value::from_iter(rows.iter().map(Row::json)));
     }

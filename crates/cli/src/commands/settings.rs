@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use client::request::{self, Response};
+use erased::InsertEach as _;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -47,7 +48,7 @@ impl Patch {
     /// Adds entries to the map of `flag`. Other entries of the map are kept.
     pub(super) fn insert(&mut self, flag: &str, entries: Vec<(String, String)>) {
         let map: Map<_, _> =
-            entries.into_iter().map(|(name, value)| (name, json!(value))).collect();
+            entries.into_iter().map(|(name, value)| (name, json!(value))).insert_each();
         if !map.is_empty() {
             self.set(flag, Some(map));
         }

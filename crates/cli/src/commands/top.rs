@@ -8,6 +8,7 @@ use api::broker::TopicList;
 use api::broker::latest::QueueList;
 use api::gateway::{EndpointHealth, UpstreamList};
 use client::broker::Broker;
+use erased::SortErased as _;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -122,7 +123,7 @@ impl Sample {
         }
         table.print();
         let mut queues: Vec<_> = self.queues.iter().flat_map(|list| &list.queues).collect();
-        queues.sort_by_key(|queue| std::cmp::Reverse(queue.stats.messages));
+        queues.sort_erased_by_key(|queue| std::cmp::Reverse(queue.stats.messages));
         queues.truncate(MAX_ROWS);
         if !queues.is_empty() {
             say!("");
@@ -140,7 +141,7 @@ impl Sample {
         let mut topics: Vec<_> = self.topics.iter().flat_map(|list| &list.topics).collect();
         let published =
             |name: &str| rates.get(&format!("topic/{name}")).copied().unwrap_or_default();
-        topics.sort_by(|one, other| published(&other.name).total_cmp(&published(&one.name)));
+        topics.sort_erased_by(|one, other| published(&other.name).total_cmp(&published(&one.name)));
         topics.truncate(MAX_ROWS);
         if !topics.is_empty() {
             say!("");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::bail;
+use erased::SortErased as _;
 use serde_json::{Value, json};
 use telemetry::escape;
 use telemetry::trace::STEP_DURATION;
@@ -182,7 +183,7 @@ fn spans(reply: &Value) -> Vec<Span> {
             let status = &span["status"];
             let missing = attribute(&span, "quartet.replication.missing").unwrap_or_default();
             let mut steps: Vec<_> = list(&span["events"]).iter().filter_map(Step::of).collect();
-            steps.sort_by_key(|step| (step.start_ns, step.duration_ns));
+            steps.sort_erased_by_key(|step| (step.start_ns, step.duration_ns));
             spans.push(Span {
                 id: text(&span["spanId"]),
                 parent: text(&span["parentSpanId"]),
@@ -201,7 +202,7 @@ fn spans(reply: &Value) -> Vec<Span> {
             });
         }
     }
-    spans.sort_by_key(|span| span.start_ns);
+    spans.sort_erased_by_key(|span| span.start_ns);
     spans
 }
 

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use futures_util::future::join_all;
+use erased::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::record::NodeRecord;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use client::broker::Payload;
+use erased::SortErased as _;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -45,7 +46,7 @@ pub(crate) async fn all(demo: &Arc<Demo>, flights: Vec<Flight>) -> anyhow::Resul
         all.latencies.extend(lane.latencies);
         all.trace_id = lane.trace_id.or(all.trace_id);
     }
-    all.latencies.sort();
+    all.latencies.sort_erased();
     Ok(all)
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use consensus::{Config, Effect, Membership, Message, NodeId, Raft, Restored, Term};
+use erased::InsertEach as _;
 
 use crate::output::say;
 
@@ -97,7 +98,7 @@ impl Simulation {
             let config = Config { election_ms: ELECTION_MS, ..Config::new(NodeId(id)) };
             Raft::new(config, Restored::bootstrapped(members.clone()), 0, seed * size + id)
         };
-        let nodes = (1..=size).map(start).collect();
+        let nodes = (1..=size).map(start).insert_each();
         Self { now_ms: 0, nodes, in_flight: VecDeque::new(), is_adversarial: true, events: vec![] }
     }
 

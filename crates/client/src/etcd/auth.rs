@@ -130,7 +130,7 @@ async fn log_in(
 ) -> Result<Token, Arc<Error>> {
     let request = Request::new("/v3/auth/authenticate", &*credentials, Resend::Hedged)?;
     let response = match failover.send(&request, decode::<AuthenticateResponse>).await {
-        Ok(served) => served.response,
+        Ok(served) => served.into_response::<AuthenticateResponse>(),
         // Authentication is disabled. Once it is enabled, the next call is rejected and triggers a
         // new login.
         Err(error) if error.etcd_code() == Some(FAILED_PRECONDITION) => {

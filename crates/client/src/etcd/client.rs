@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcd::{self as wire, Int};
+use erased::boxed;
 use http::HeaderValue;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use url::Url;
 
 use super::auth::{self, Credentials, Session};
-use super::failover::{Exchange, Failover, Request, Resend, Served, decode};
+use super::failover::{Exchange, Failover, Request, Resend, Served, decode, erase};
 use super::kv::{
     DeleteRequest, DeleteResponse, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
@@ -120,9 +121,9 @@ impl Etcd {
         let request = wire::LeaseRequest { id: Int(id.0) };
         let request = Request::new("/v3/lease/keepalive", &request, Resend::Hedged)?;
         // The response is a stream, so an error can arrive with status 200.
-        let exchange: Exchange<Option<Duration>> =
-            |call| Box::pin(async { lease::renewed_ttl(call.send().await?.json()?) });
-        Ok(self.send_authenticated(request, exchange).await?.response)
+        let exchange: Exchange =
+            |call| Box::pin(async { lease::renewed_ttl(call.send().await?.json()?).map(erase) });
+        Ok(self.send_authenticated(request, exchange).await?.into_response())
     }
 
     /// Revokes a lease and deletes its keys. Revoking a lease that has already ended succeeds.
@@ -150,16 +151,16 @@ impl Etcd {
     ) -> Result<WatchStream, Error> {
         let mut open = Request::new("/v3/watch", &request.to_wire(), Resend::Hedged)?;
         open.requires_leader = true;
-        let Served { endpoint, response } =
-            self.send_authenticated(open, |call| Box::pin(call.stream())).await?;
+        let exchange: Exchange = |call| Box::pin(async { call.stream().await.map(erase) });
+        let served = self.send_authenticated(open, exchange).await?;
         let watchdog = Watchdog {
             etcd: self.clone(),
-            endpoint,
+            endpoint: served.endpoint,
             request: request.clone(),
             baseline,
             progress: Arc::default(),
         };
-        Ok(WatchStream::new(response, watchdog))
+        Ok(WatchStream::new(served.into_response(), watchdog))
     }
 
     /// Reads keys from one endpoint, which must have a leader.
@@ -171,29 +172,30 @@ impl Etcd {
         let mut request = Request::new("/v3/kv/range", request, Resend::Hedged)?;
         request.requires_leader = true;
         request.pinned = Some(endpoint);
-        Ok(self.send_authenticated(request, decode).await?.response)
+        Ok(self.send_authenticated(request, decode::<RangeResponse>).await?.into_response())
     }
 
     pub(super) fn failover(&self) -> &Failover {
         &self.failover
     }
 
-    async fn unary<T: DeserializeOwned + 'static>(
+    async fn unary<T: DeserializeOwned + Send + 'static>(
         &self,
         path: &'static str,
         request: &impl Serialize,
         resend: Resend,
     ) -> Result<T, Error> {
         let request = Request::new(path, request, resend)?;
-        Ok(self.send_authenticated(request, decode).await?.response)
+        Ok(self.send_authenticated(request, decode::<T>).await?.into_response())
     }
 
     /// Sends a request with the user's token, and once more with a new token if that is rejected.
-    async fn send_authenticated<T>(
+    #[boxed]
+    async fn send_authenticated(
         &self,
         mut request: Request,
-        exchange: Exchange<T>,
-    ) -> Result<Served<T>, Error> {
+        exchange: Exchange,
+    ) -> Result<Served, Error> {
         let Some(session) = &self.session else {
             return self.failover.send(&request, exchange).await;
         };

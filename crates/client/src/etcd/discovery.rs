@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api::coordinator::{InstanceStatus, InstanceValue, SERVICE_PREFIX};
 use api::gateway::SCHEME;
 use bytes::Bytes;
+use erased::SpawnErased as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -166,7 +167,7 @@ impl Discovery {
         };
         decoder.decode_changes();
         let services = decoder.services.subscribe();
-        tasks.spawn(stop.clone().run_until_cancelled_owned(decoder.run()));
+        tasks.spawn_until(stop.clone(), decoder.run());
         Self { services, changes, tasks: tasks.clone(), stop }
     }
 
@@ -262,7 +263,7 @@ where
             sender.send_if_modified(|current| std::mem::replace(current, next) != *current);
         }
     };
-    tasks.spawn(async move { stop.run_until_cancelled(follow).await });
+    tasks.spawn_until(stop, follow);
     derived
 }
 

@@ -8,12 +8,14 @@
 //! A load balancing policy would keep returning to a partitioned or frozen endpoint, at the cost
 //! of a timeout each time.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use api::problem::Code;
 use bytes::Bytes;
+use erased::boxed;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -72,21 +74,36 @@ impl Request {
     }
 }
 
+/// A decoded response of any type. The failover code takes this form, so that it is compiled once.
+type AnyResponse = Box<dyn Any + Send>;
+
 /// Sends a call and decodes its response.
-pub(super) type Exchange<T> = fn(Call) -> BoxFuture<'static, Result<T, Error>>;
+pub(super) type Exchange = fn(Call) -> BoxFuture<'static, Result<AnyResponse, Error>>;
 
 /// The [`Exchange`] of a call with a JSON response.
-pub(super) fn decode<T: DeserializeOwned + 'static>(
+pub(super) fn decode<T: DeserializeOwned + Send + 'static>(
     call: Call,
-) -> BoxFuture<'static, Result<T, Error>> {
-    Box::pin(async { call.send().await?.json() })
+) -> BoxFuture<'static, Result<AnyResponse, Error>> {
+    Box::pin(async { Ok(erase(call.send().await?.json::<T>()?)) })
+}
+
+/// Converts the result of an [`Exchange`].
+pub(super) fn erase<T: Send + 'static>(response: T) -> AnyResponse {
+    Box::new(response)
 }
 
 /// A response and the index of the endpoint that returned it.
 #[derive(Debug)]
-pub(super) struct Served<T> {
+pub(super) struct Served {
     pub(super) endpoint: usize,
-    pub(super) response: T,
+    response: AnyResponse,
+}
+
+impl Served {
+    /// `T` is the type that the [`Exchange`] has decoded.
+    pub(super) fn into_response<T: 'static>(self) -> T {
+        *self.response.downcast().expect("the exchange has decoded a T")
+    }
 }
 
 /// The endpoints of one coordinator cluster.
@@ -136,11 +153,12 @@ impl Failover {
     }
 
     /// Sends a request to each endpoint at most once, starting with the current one.
-    pub(super) async fn send<T>(
+    #[boxed]
+    pub(super) async fn send(
         &self,
         request: &Request,
-        exchange: Exchange<T>,
-    ) -> Result<Served<T>, Error> {
+        exchange: Exchange,
+    ) -> Result<Served, Error> {
         let own_deadline = Deadline::after(SystemClock.now(), REQUEST_TIMEOUT);
         let deadline = of_caller().map_or(own_deadline, |inherited| inherited.sooner(own_deadline));
         let time_left = || deadline.remaining(SystemClock.now()).unwrap_or_default();

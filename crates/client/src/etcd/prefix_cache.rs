@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use erased::{SpawnErased as _, boxed};
 use resilience::retry::Backoff;
 use resilience::{Clock as _, SystemClock, system_random};
 use tokio::sync::watch;
@@ -74,7 +75,7 @@ impl Mirror {
             sender,
             changes: changes.clone(),
         };
-        tasks.spawn(async move { stop.run_until_cancelled(task.run()).await });
+        tasks.spawn_until(stop, task.run());
         Self { snapshot, changes }
     }
 
@@ -147,6 +148,7 @@ impl MirrorTask {
     ///
     /// The read is linearizable, so a lagging member cannot return older data than the last
     /// snapshot. It replaces that snapshot, so a restored coordinator needs no special case.
+    #[boxed]
     async fn list_and_watch(&self) -> Result<(), Error> {
         let (header, entries) = self.read_all().await?;
         let revision = header.revision;

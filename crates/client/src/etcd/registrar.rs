@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use api::coordinator::{InstanceValue, SERVICE_PREFIX};
-use futures_util::future::join_all;
+use erased::join_all;
 use resilience::{Clock as _, SystemClock};
 use serde::Serialize;
 use tokio::net::TcpStream;

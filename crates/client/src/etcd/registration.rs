@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api::coordinator::{InstanceValue, SERVICE_PREFIX};
+use erased::SpawnErased as _;
 use resilience::retry::Backoff;
 use resilience::{Clock as _, SystemClock, system_random};
 use tokio::sync::watch;
@@ -163,7 +164,7 @@ impl RegistrationTask {
         let state = self.state.subscribe();
         let rejection = self.rejection.subscribe();
         let is_withdrawn = self.is_withdrawn.clone();
-        tasks.spawn(self.run(stop));
+        tasks.spawn_erased(self.run(stop));
         Registration { state, rejection, is_withdrawn }
     }
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use api::headers;
 use api::problem::Code;
-use futures_util::future::{BoxFuture, join_all};
+use erased::join_all;
+use futures_util::future::BoxFuture;
 use http::Method;
 use serde::Deserialize;
 use tokio::sync::{Mutex, watch};

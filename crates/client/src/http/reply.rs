@@ -39,7 +39,7 @@ impl Reply {
     ///
     /// Fails if the body is not a `T`. The request itself has succeeded.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        serde_json::from_slice(&self.body).map_err(|error| {
+        erased::from_json(&self.body).map_err(|error| {
             let mut invalid = Error::invalid_response("the response body is not the expected JSON")
                 .because(error);
             invalid.status = Some(self.status);

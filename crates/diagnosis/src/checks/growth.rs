@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use api::broker::{QueueView, StorageLimitList, StorageLimitView, TopicView};
 use api::coordinator::ClusterResponse;
+use erased::SortErased as _;
 
 use super::bounded;
 use crate::Finding;
@@ -52,7 +53,7 @@ pub(crate) fn check_growth(data: &StoredData<'_>) -> Vec<Finding> {
     if let Some(growth) = data.coordinator.and_then(history_growth) {
         growths.push(growth);
     }
-    growths.sort_by_key(|growth| Reverse(growth.bytes));
+    growths.sort_erased_by_key(|growth| Reverse(growth.bytes));
 
     let limits = data.storage_limits().iter().filter_map(check_limit).collect();
     let mut findings = bounded(limits, "storage limits are reached or nearly reached");
@@ -133,7 +134,7 @@ fn list_growth(title: &str, mut items: Vec<NamedSize<'_>>, remedy: &str) -> Opti
     if items.is_empty() {
         return None;
     }
-    items.sort_by_key(|item| Reverse(item.bytes));
+    items.sort_erased_by_key(|item| Reverse(item.bytes));
     let largest = items.iter().take(MAX_NAMES);
     let names: Vec<_> =
         largest.map(|item| format!("{} ({})", item.name, size(item.bytes))).collect();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::broker::{QUEUES, QueueView, RedriveList, RedriveView};
 use client::broker::{Binding, BindingList, DestinationType};
-use futures_util::future::join_all;
+use erased::{SortErased as _, join_all};
 
 use super::Workload;
 use crate::optional::OptionalQueries;
@@ -42,7 +42,7 @@ pub(super) async fn fetch(
 
     let mut filled: Vec<&QueueView> = queues.iter().collect();
     filled.retain(|queue| queue.stats.messages > 0 && names.contains(&queue.name));
-    filled.sort_by_key(|queue| Reverse(queue.stats.messages));
+    filled.sort_erased_by_key(|queue| Reverse(queue.stats.messages));
     let mut requests = Vec::new();
     for queue in filled.into_iter().take(MAX_REDRIVE_QUERIES) {
         let path = format!("{QUEUES}/{}/redrives", path_segment(&queue.name));

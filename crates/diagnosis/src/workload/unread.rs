@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use api::broker::{ConsumerGroup, GroupOffset, TOPICS};
-use futures_util::future::join_all;
+use erased::{SortErased as _, join_all};
 use serde::Deserialize;
 
 use super::seconds_since;
@@ -71,7 +71,8 @@ fn select(groups: &[ConsumerGroup]) -> Vec<(&ConsumerGroup, &GroupOffset)> {
         }
         positions.extend(largest.into_values().map(|offset| (group, offset)));
     }
-    positions.sort_by_key(|(group, offset)| (!group.members.is_empty(), Reverse(offset.lag)));
+    positions
+        .sort_erased_by_key(|(group, offset)| (!group.members.is_empty(), Reverse(offset.lag)));
     positions.truncate(MAX_READS);
     positions
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use consensus::GroupId;
+use erased::SpawnErased as _;
 use storage::SpaceReserve;
 use tokio_util::task::TaskTracker;
 
@@ -82,7 +83,7 @@ impl ApplyTask {
         } else if should_acquire {
             state.acquire_at = state.checks + RECOVERED_CHECKS;
             let reserve = Arc::clone(&state.reserve);
-            state.tasks.spawn_blocking(move || reserve.acquire());
+            state.tasks.spawn_blocking_erased(move || reserve.acquire());
         }
         if self.pins.enforce_limits(if is_full { 0 } else { free }) {
             self.check_released_entries();

@@ -429,7 +429,7 @@ impl ApplyTask {
 
 async fn read_back(wal: &Wal, group: GroupId, from: Index) -> Result<Vec<Entry>, ReadError> {
     let wal = wal.clone();
-    let read = tokio::task::spawn_blocking(move || wal.read(group, from, TURN_BYTES)).await;
+    let read = erased::spawn_blocking(move || wal.read(group, from, TURN_BYTES)).await;
     // The task fails only during shutdown.
     read.unwrap_or_else(|_stopping| Ok(Vec::new())).inspect_err(|error| {
         tracing::error!(%group, %error, "cannot read committed entries");

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use consensus::GroupId;
+use erased::SortErased as _;
 
 use super::ApplyTask;
 
@@ -27,7 +28,7 @@ pub(super) fn replay_bytes(entries: u64, bytes: u64) -> u64 {
 fn over_budget(mut logs: Vec<(GroupId, u64)>, budget: u64) -> Vec<GroupId> {
     let mut total: u64 = logs.iter().map(|(_, bytes)| bytes).sum();
     if total > budget {
-        logs.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        logs.sort_erased_by_key(|(_, bytes)| Reverse(*bytes));
     }
     let mut groups = Vec::new();
     for (group, bytes) in logs {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use consensus::{GroupId, Index, SnapshotMeta, Ticket};
+use erased::SpawnErased as _;
 use storage::snapshot::SnapshotStore;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Duration;
@@ -106,12 +107,12 @@ impl Snapshotter {
         let index = snapshot.index;
         let term = snapshot.term;
         let driver = self.driver.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_erased(async move {
             loop {
                 let to = store.clone();
                 let body = body.clone();
                 let guard = alarm.arm("snapshot");
-                let saved = tokio::task::spawn_blocking(move || {
+                let saved = erased::spawn_blocking(move || {
                     let _guard = guard;
                     body.save(&to, group, index, term)
                 });
@@ -162,7 +163,7 @@ impl Snapshotter {
 
     fn notify_driver(&self, input: Input) {
         let driver = self.driver.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_erased(async move {
             if let Some(driver) = driver.upgrade() {
                 let _ = driver.send(input).await;
             }
@@ -172,7 +173,7 @@ impl Snapshotter {
     /// Deletes the snapshot of a removed group.
     pub(crate) fn discard(&self, group: GroupId) {
         let store = self.store.clone();
-        self.tasks.spawn_blocking(move || {
+        self.tasks.spawn_blocking_erased(move || {
             if let Err(error) = store.remove(group) {
                 tracing::warn!(%group, %error, "cannot delete a removed group's snapshot");
             }

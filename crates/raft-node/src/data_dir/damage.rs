@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use consensus::{GroupId, Index, Membership};
+use erased::boxed;
 use storage::{FileSystem as _, RealFileSystem};
 
 use super::files::io_error;
@@ -33,6 +34,7 @@ pub(super) struct Damage {
 
 impl Damage {
     /// Reads the groups only if the log has lost writes or the operator has accepted a loss.
+    #[boxed]
     pub(super) async fn assess(dir: &DataDir, groups: &Groups) -> Result<Self, StartError> {
         if !dir.has_peers() {
             return Ok(Self::default());
@@ -52,7 +54,7 @@ impl Damage {
             return Ok(damage);
         }
         let groups = groups.clone();
-        let scan = tokio::task::spawn_blocking(move || damage.scan(&groups));
+        let scan = erased::spawn_blocking(move || damage.scan(&groups));
         scan.await.unwrap_or(Err(StartError::Stopped))
     }
 

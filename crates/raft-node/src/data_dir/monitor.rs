@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use consensus::{Index, Membership, NodeId, Status};
+use erased::{SpawnErased as _, boxed};
 use storage::data_dir::Manifest;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -72,7 +73,7 @@ impl DataDirGuard {
         monitor.refresh().await;
         monitor.store().await;
         let (failed, failure) = oneshot::channel();
-        tasks.spawn(async move {
+        tasks.spawn_erased(async move {
             loop {
                 let check = async {
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -195,6 +196,7 @@ impl Monitor {
         }
     }
 
+    #[boxed]
     async fn try_store(&mut self) -> Result<(), DirectoryError> {
         let dir = &self.guard.shared.dir;
         let state = self.guard.state().clone();
@@ -245,5 +247,5 @@ fn derive_cluster_id(membership: &Membership) -> String {
 pub(super) async fn blocking(
     write: impl FnOnce() -> Result<(), DirectoryError> + Send + 'static,
 ) -> Result<(), DirectoryError> {
-    tokio::task::spawn_blocking(write).await.unwrap_or(Err(StartError::Stopped.into()))
+    erased::spawn_blocking(write).await.unwrap_or(Err(StartError::Stopped.into()))
 }

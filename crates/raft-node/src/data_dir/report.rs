@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use erased::{boxed, join_all};
 use http::StatusCode;
 
 use super::{DataDirGuard, DirectoryError};
@@ -41,6 +41,7 @@ impl DataDirGuard {
     /// Queries the recorded and configured peers, and the other side of each conflict.
     ///
     /// Fails if a response shows that this node must not run.
+    #[boxed]
     pub(super) async fn survey(&self, conflicts: &[Conflict]) -> Result<Survey, DirectoryError> {
         let record = self.state().record.clone();
         let query = Query { node: self.node(), is_rolled_back: record.is_rolled_back };

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use consensus::{GroupId, HardState, Index, NodeId, Term, majority};
+use erased::boxed;
 use storage::{SubmitError, Write};
 
 use super::damage::{ACCEPT_DATA_LOSS, Damage};
@@ -299,6 +300,7 @@ impl DataDirGuard {
 
     /// Stores the fences, and empties the replicas that a peer replaces. Other corrupt groups are
     /// skipped: they cannot vote until they are rebuilt.
+    #[boxed]
     async fn store_fences(
         &self,
         survey: &Survey,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use consensus::{Index, Membership, Restored};
+use erased::boxed;
 use storage::data_dir::DataDirError;
 
 use super::preflight::{SNAPSHOTS, WAL, has_files};
@@ -57,7 +58,7 @@ impl DataDirGuard {
         let group = self.shared.dir.owner.group;
         let load =
             move || load::load(groups.wal(), groups.snapshots(), group, &Membership::default());
-        match tokio::task::spawn_blocking(load).await.unwrap_or(Err(StartError::Stopped)) {
+        match erased::spawn_blocking(load).await.unwrap_or(Err(StartError::Stopped)) {
             Ok(stored) => Ok(Some(stored.raft)),
             Err(error) if error.is_corruption() => Ok(None),
             Err(error) => Err(error.into()),
@@ -66,6 +67,7 @@ impl DataDirGuard {
 
     /// Builds the record of a directory that has none: it is new or restored, or was written
     /// by a release without records. If only the manifest is missing, checks the owner.
+    #[boxed]
     pub(super) async fn adopt(&self) -> Result<(), DirectoryError> {
         let configured = self.shared.dir.configured_peers();
         let stored = self.load_log().await?.unwrap_or_default();

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use consensus::{GroupId, Membership, NodeId};
+use erased::InsertEach as _;
 use tokio::time::{Duration, Instant};
 
 use super::Driver;
@@ -148,7 +149,7 @@ impl Driver {
         let AddressBook { configured, by_group, non_members, .. } = &self.addresses;
         let of_groups = by_group.values().flatten();
         let mut all: BTreeMap<NodeId, String> =
-            of_groups.chain(configured).map(|(node, url)| (*node, url.clone())).collect();
+            of_groups.chain(configured).map(|(node, url)| (*node, url.clone())).insert_each();
         for (node, NonMember { url, .. }) in non_members {
             let may_lead = |leader: Option<NodeId>| leader.is_none() || leader == Some(*node);
             if self.multi.groups().any(|(_, raft)| may_lead(raft.leader())) {

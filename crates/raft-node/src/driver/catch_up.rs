@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use consensus::{GroupId, Index, NodeId, Raft};
+use erased::SortErased as _;
 use resilience::copy_progress::CopySubject;
 use storage::SubmitError;
 use tokio::sync::watch;
@@ -65,7 +66,7 @@ pub(super) fn backfill_sources(raft: &Raft, me: NodeId) -> Vec<NodeId> {
         members.insert(leader);
     }
     let mut sources: Vec<NodeId> = members.into_iter().filter(|node| *node != me).collect();
-    sources.sort_by_key(|node| (!raft.is_reachable(*node), Some(*node) != leader));
+    sources.sort_erased_by_key(|node| (!raft.is_reachable(*node), Some(*node) != leader));
     sources
 }
 

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use consensus::{GroupId, Index, NodeId, SnapshotMeta, Ticket};
+use erased::SpawnErased as _;
 use storage::{Entry, ReadError, Write};
 use tokio::time::Duration;
 
@@ -71,8 +72,8 @@ impl Driver {
             !raft.membership().learners.is_empty() && !raft.is_loading_for_voter()
         });
         let throttle = is_for_learner.then(|| self.transport.send_throttle().clone());
-        self.tasks.spawn(async move {
-            let read = tokio::task::spawn_blocking(move || wal.read(group, from, max_bytes)).await;
+        self.tasks.spawn_erased(async move {
+            let read = erased::spawn_blocking(move || wal.read(group, from, max_bytes)).await;
             let read = match read {
                 Ok(Ok(read)) => read,
                 Ok(Err(error)) => {
@@ -108,7 +109,7 @@ impl Driver {
         let offer = Offer { group, from, snapshot, commit: raft.commit() };
         let transport = self.transport.clone();
         let inbox = self.inputs.clone();
-        let fetch = self.tasks.spawn(async move {
+        let fetch = self.tasks.spawn_erased(async move {
             match download(&transport, offer).await {
                 Ok((snapshot, body)) => {
                     send_to_driver(&inbox, Input::Fetched { group, snapshot, body }).await;

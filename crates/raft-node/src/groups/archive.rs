@@ -95,7 +95,7 @@ impl<M: StateMachine> Group<M> {
     ) -> Result<Vec<Entry>, ReadError> {
         let shared = self.shared.clone();
         let group = self.id;
-        tokio::task::spawn_blocking(move || shared.read_applied(group, after, max_bytes))
+        erased::spawn_blocking(move || shared.read_applied(group, after, max_bytes))
             .await
             .expect("the read task neither panics nor outlives the runtime")
     }

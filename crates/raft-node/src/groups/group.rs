@@ -1,10 +1,12 @@
 //! The handle through which a service proposes to and reads from one Raft group.
 
+use std::any::Any;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use consensus::{Change, ChangeRefused, GroupId, Index, NodeId, Status, Term, TransferRefused};
+use erased::boxed;
 use storage::{Entry, EntryKind, ReadError};
 use telemetry::trace;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -22,6 +24,9 @@ use crate::state_machine::{StateMachine, lock_machine};
 
 /// Maximum time that a call waits for a leader.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+type AnyOutput = Box<dyn Any + Send>;
+type DeferredChange<M> = Box<dyn FnOnce(&mut M) -> AnyOutput + Send>;
 
 /// A handle to a Raft group with the state machine `M`.
 pub struct Group<M> {
@@ -274,6 +279,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Waits for a leader. Returns `None` after `deadline`, or if the group has stopped on this
     /// node.
+    #[boxed]
     async fn wait_for_leader(&self, deadline: Instant) -> Option<()> {
         /// Minimum delay, because the known leader may just have failed.
         const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -310,6 +316,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
+    #[boxed]
     async fn barrier_once(&self, deadline: Instant) -> Result<(), QueryError> {
         let (done, outcome) = oneshot::channel();
         let input = Input::Read(PendingRead { group: self.id, done });
@@ -347,14 +354,25 @@ impl<M: StateMachine> Group<M> {
         if let Ok(mut machine) = machine.try_lock() {
             return Ok(change(&mut machine));
         }
+        let change = Box::new(move |machine: &mut M| Box::new(change(machine)) as AnyOutput);
+        let output = self.on_apply_task(machine, change).await?;
+        Ok(*output.downcast().expect("the change returns an R"))
+    }
+
+    /// The slow path of [`Self::local`]. It does not depend on the caller's types.
+    #[boxed]
+    async fn on_apply_task(
+        &self,
+        machine: Arc<Mutex<M>>,
+        change: DeferredChange<M>,
+    ) -> Result<AnyOutput, QueryError> {
         let (reply, result) = oneshot::channel();
         let callback: Callback = Box::new(move || {
             // The caller may have been cancelled.
             let _ = reply.send(change(&mut lock_machine(&machine)));
         });
         let input = ApplyInput::Callback { group: self.id, from: Index::ZERO, callback };
-        // Boxed to keep the slow path out of this future.
-        Box::pin(self.shared.apply.send(input)).await.map_err(|_| QueryError::Stopped)?;
+        self.shared.apply.send(input).await.map_err(|_| QueryError::Stopped)?;
         result.await.map_err(|_| QueryError::Stopped)
     }
 
@@ -498,7 +516,7 @@ impl<M: StateMachine> Group<M> {
         let wal = self.shared.wal.clone();
         let group = self.id;
         let read = move || wal.read_ranges(group, &ranges, usize::MAX);
-        let mut entries = tokio::task::spawn_blocking(read)
+        let mut entries = erased::spawn_blocking(read)
             .await
             .expect("the read task neither panics nor outlives the runtime")?;
         entries.retain(|entry| entry.kind == EntryKind::Command);
@@ -526,13 +544,14 @@ impl<M: StateMachine> Group<M> {
         self.shared.wal.is_filling(self.id)
     }
 
+    #[boxed]
     async fn read_all(&self, from: Index, max_bytes: usize) -> Result<Vec<Entry>, ReadError> {
         if let Some(entries) = self.shared.wal.cached(self.id, from, max_bytes) {
             return Ok(entries);
         }
         let wal = self.shared.wal.clone();
         let group = self.id;
-        tokio::task::spawn_blocking(move || wal.read(group, from, max_bytes))
+        erased::spawn_blocking(move || wal.read(group, from, max_bytes))
             .await
             .expect("the read task neither panics nor outlives the runtime")
     }

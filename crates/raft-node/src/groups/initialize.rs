@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use consensus::{GroupId, Membership};
+use erased::boxed;
 use storage::snapshot::SnapshotStore;
 use storage::{FileSystem as _, RealFileSystem};
 
@@ -42,6 +43,7 @@ impl Groups {
         write_initial_state(self.wal(), self.snapshots(), group, members, snapshot).await
     }
 
+    #[boxed]
     pub(crate) async fn apply_staged_restore_with(
         &self,
         group: GroupId,

@@ -14,6 +14,7 @@ use std::io;
 use std::ops::RangeInclusive;
 
 use consensus::{Entry, GroupId, Index, NodeId};
+use erased::SortErased as _;
 use futures_util::FutureExt as _;
 use storage::{Fault, RepairSession, Scrub};
 use tokio::time::{Duration, sleep, timeout};
@@ -76,7 +77,7 @@ impl Groups {
     async fn repair_segment(&self, fault: &Fault, is_retry: bool) -> io::Result<bool> {
         let wal = self.wal().clone();
         let segment = fault.clone();
-        let unreadable = tokio::task::spawn_blocking(move || wal.unreadable(&segment)).await??;
+        let unreadable = erased::spawn_blocking(move || wal.unreadable(&segment)).await??;
         // The first attempt moves the unaffected groups out of the segment.
         let mut can_progress = !is_retry || unreadable.is_empty();
         let mut found = Vec::new();
@@ -101,7 +102,7 @@ impl Groups {
         let Some(status) = call(&self.shared.driver, request).await else { return copies };
         let members = status.membership.members().into_iter();
         let mut peers: Vec<NodeId> = members.filter(|node| *node != self.node()).collect();
-        peers.sort_by_key(|peer| !self.is_connected(*peer));
+        peers.sort_erased_by_key(|peer| !self.is_connected(*peer));
         for peer in peers {
             if let Err(error) = self.fetch_copies(group, peer, &mut copies).await {
                 tracing::warn!(%group, %peer, %error, "cannot fetch log entries for a repair");

@@ -68,7 +68,7 @@ async fn complete_unfinished(
         })
         .ok()?;
     let data = body.data();
-    let decoded = tokio::task::spawn_blocking(move || SnapshotFile::decode(data)).await.ok()?;
+    let decoded = erased::spawn_blocking(move || SnapshotFile::decode(data)).await.ok()?;
     let membership = decoded
         .inspect_err(|error| tracing::warn!(%group, %error, "cannot read a fetched snapshot"))
         .ok()?

@@ -14,7 +14,7 @@ use std::fmt;
 use std::time::Duration;
 
 use consensus::{Membership, NodeId, Status};
-use futures_util::future::join_all;
+use erased::{boxed, join_all};
 
 use crate::groups::Groups;
 use crate::membership::{MemberRequest, address, info_of};
@@ -110,6 +110,7 @@ impl AddressMonitor {
     }
 
     /// Tries the other known URLs of every member to which this node has no connection.
+    #[boxed]
     async fn locate_members(&self, membership: &Membership) {
         let transport = self.groups.transport();
         let unconnected =
@@ -144,6 +145,7 @@ impl AddressMonitor {
         identity.is_ok_and(|descriptor| descriptor.node() == Some(node))
     }
 
+    #[boxed]
     async fn commit_own_url(&mut self, status: &Status, mismatches: &[Mismatch]) {
         let node = self.groups.node();
         if !status.membership.is_member(node) {

@@ -1,5 +1,6 @@
 //! The startup sequence that the Raft-based services share.
 
+use erased::SpawnErased as _;
 use storage::Wal;
 use tokio::sync::oneshot;
 
@@ -103,7 +104,7 @@ impl LocalMember {
     ) -> oneshot::Receiver<Removed> {
         let Host { tasks, stop, .. } = &self.host;
         let monitor = self.startup.monitor_addresses(&self.groups, report_addresses);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(monitor));
+        tasks.spawn_until(stop.clone(), monitor);
         self.startup.maintain_membership(&self.groups, tasks, stop.clone())
     }
 

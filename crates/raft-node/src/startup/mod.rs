@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use client::TlsConfig;
 use consensus::{GroupId, Membership};
+use erased::SpawnErased as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -296,7 +297,7 @@ impl Startup {
         let (notify, removed) = oneshot::channel();
         let maintenance =
             groups.members(self.group).maintain(self.own.clone(), self.other_peer_urls());
-        tasks.spawn(async move {
+        tasks.spawn_erased(async move {
             if let Some(removed) = stop.run_until_cancelled(maintenance).await {
                 tracing::error!(%removed, "stopping: this node is not a cluster member");
                 // The process may be stopping already.

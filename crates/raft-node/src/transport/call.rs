@@ -6,6 +6,7 @@ use bytes::Bytes;
 use client::TlsConfig;
 use client::peer::{DialError, PeerAddress};
 use consensus::{GroupId, Index, NodeId};
+use erased::boxed;
 use http::{Method, Request, Response, StatusCode, header, request};
 use http_body_util::{BodyExt as _, Full, Limited};
 
@@ -59,6 +60,7 @@ pub(crate) struct Caller<'a> {
 impl Caller<'_> {
     /// Sends one request. Its timeouts tolerate pauses, because the startup checks skip a peer that
     /// does not respond, and would then accept an outdated or copied data directory.
+    #[boxed]
     async fn call(
         &self,
         url: &str,
@@ -101,6 +103,7 @@ impl Caller<'_> {
     }
 
     /// Sends a membership request to the node at `url`. If `to` is set, any other node rejects it.
+    #[boxed]
     pub(crate) async fn members(
         &self,
         url: &str,
@@ -150,6 +153,7 @@ impl Transport {
     }
 
     /// Fetches the identity of the node at `url`.
+    #[boxed]
     pub(crate) async fn identify(&self, url: &str) -> Result<NodeDescriptor, CallError> {
         let caller = self.caller();
         let limit = self.shared.config.connect_timeout;
@@ -158,6 +162,7 @@ impl Transport {
     }
 
     /// Queries the node at `url` about this node's history. `limit` includes the time to connect.
+    #[boxed]
     pub(crate) async fn history(
         &self,
         url: &str,
@@ -221,6 +226,7 @@ impl Transport {
     }
 
     /// As [`Caller::members`].
+    #[boxed]
     pub(crate) async fn members(
         &self,
         url: &str,

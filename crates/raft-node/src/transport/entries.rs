@@ -204,7 +204,7 @@ impl Transfer {
         let wal = self.source.wal.clone();
         let group = self.required.group;
         let was_applied = self.required.is_applied(&self.source);
-        let read = tokio::task::spawn_blocking(move || {
+        let read = erased::spawn_blocking(move || {
             let read = wal.try_read_ranges(group, &ranges, CHUNK_BYTES);
             (ranges, read)
         });

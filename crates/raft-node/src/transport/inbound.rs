@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::problem::Code;
 use bytes::Bytes;
 use consensus::NodeId;
+use erased::SpawnErased as _;
 use futures_util::stream;
 use http::Response;
 use http_body_util::{BodyExt, StreamBody};
@@ -78,7 +79,7 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
     tracing::info!(peer = %hello.from, epoch = hello.epoch, "peer connected");
     let Hello { from, url, epoch, .. } = hello;
     let inbound = InboundStream { shared: shared.clone(), from, epoch, url, number, superseded };
-    shared.tasks.spawn(async move {
+    shared.tasks.spawn_erased(async move {
         let error = inbound.run(frames).await;
         // The peer may have closed the response already.
         let _ = close_reason.send(error.to_string());

@@ -45,6 +45,7 @@ use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use consensus::{GroupId, NodeId};
+use erased::SpawnErased as _;
 use resilience::copy_progress::CopyTracker;
 use serde_json::Value;
 use storage::snapshot::SnapshotStore;
@@ -206,7 +207,7 @@ impl Transport {
             peer.metrics.retire();
         }
         for peer in added {
-            self.shared.tasks.spawn(connect::run(self.shared.clone(), peer));
+            self.shared.tasks.spawn_erased(connect::run(self.shared.clone(), peer));
         }
         drop(changing);
     }

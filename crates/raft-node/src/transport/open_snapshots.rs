@@ -65,6 +65,6 @@ impl OpenSnapshots {
 /// Closing a replaced file frees its blocks, which can block on the disk.
 fn close(files: Vec<OpenSnapshot>) {
     if !files.is_empty() {
-        tokio::task::spawn_blocking(move || drop(files));
+        erased::spawn_blocking(move || drop(files));
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{MutexGuard, PoisonError};
 
 use consensus::NodeId;
+use erased::InsertEach as _;
 use serde_json::Value;
 
 use super::Transport;
@@ -34,7 +35,7 @@ impl Overrides {
         let allowed = self.stored.iter().filter(|(node, _)| !self.fenced.contains(node));
         allowed
             .map(|(node, url)| (*node, self.redirects.get(node).unwrap_or(url).clone()))
-            .collect()
+            .insert_each()
     }
 
     pub(super) fn is_fenced(&self, node: NodeId) -> bool {
@@ -101,7 +102,7 @@ impl Transport {
     /// The URL that is dialed for each peer.
     pub(crate) fn dialed_urls(&self) -> BTreeMap<NodeId, String> {
         let peers = self.shared.peers.load();
-        peers.values().map(|peer| (peer.node, peer.url.borrow().clone())).collect()
+        peers.values().map(|peer| (peer.node, peer.url.borrow().clone())).insert_each()
     }
 
     /// The URL that the driver gave for `node`, and the one that `node` advertised.

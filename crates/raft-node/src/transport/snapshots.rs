@@ -57,7 +57,7 @@ pub(super) async fn serve(
         // runs beside the transfer, so that a large file does not delay the response.
         let store = shared.snapshots.clone();
         let permit = Arc::clone(&permit);
-        tokio::task::spawn_blocking(move || (store.scrub(group, &mut |_| true), permit));
+        erased::spawn_blocking(move || (store.scrub(group, &mut |_| true), permit));
     }
     let still_open = if is_resumed { shared.open_snapshots.get(group, index) } else { None };
     let reader = match still_open {
@@ -113,7 +113,7 @@ async fn open(
     source: Option<&Source>,
 ) -> Result<Arc<SnapshotReader>, Box<Response<PeerBody>>> {
     let store = shared.snapshots.clone();
-    let response = match tokio::task::spawn_blocking(move || store.reader(group)).await {
+    let response = match erased::spawn_blocking(move || store.reader(group)).await {
         Ok(Ok(Some(reader))) if reader.index() == index => {
             let reader = Arc::new(reader);
             shared.open_snapshots.insert(group, &reader);
@@ -209,7 +209,7 @@ impl Transfer {
         let len = usize::try_from(end - start).unwrap_or(usize::MAX).min(CHUNK_BYTES);
         self.pacer.pace(len).await?;
         let reader = self.reader.clone();
-        let read = tokio::task::spawn_blocking(move || reader.read(start, len));
+        let read = erased::spawn_blocking(move || reader.read(start, len));
         let chunk = read.await?.map_err(log_read_error)?;
         if let Some(sent) = &self.sent {
             sent.add(chunk.len() as u64);

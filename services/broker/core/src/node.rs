@@ -11,6 +11,7 @@ use chassis::clock_file::Skew;
 use chassis::jobs::Jobs;
 use chassis::progress::Progress;
 use consensus::NodeId;
+use erased::boxed;
 use futures_util::future::BoxFuture;
 use messaging::catalog::{Catalog, CatalogCommand, Changed};
 use messaging::frame::{self, Records};
@@ -117,6 +118,7 @@ impl Node {
     }
 
     /// Returns the catalog as this node has applied it, without a read barrier.
+    #[boxed]
     pub async fn local_catalog(&self) -> Result<Catalog, QueryError> {
         self.catalog.local(|machine| machine.state.clone()).await
     }
@@ -137,6 +139,7 @@ impl Node {
 
     /// Fails unless every broker has announced this command version. The catalog then admits no older
     /// broker again.
+    #[boxed]
     pub async fn require_version(&self, version: u8) -> Result<(), AdminError> {
         require_version(&self.local_catalog().await?, version)
     }

@@ -7,6 +7,7 @@ use chassis::operation_span::OperationSpan;
 use chassis::problem::{Problem, chain};
 use consensus::GroupId;
 use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
 use messaging::catalog::CATALOG;
 use telemetry::trace::{Span, Value, WithContext as _};
 
@@ -26,9 +27,10 @@ use crate::idempotency::{PartitionKeyReuse, QueueKeyReuse};
 use crate::live::Links;
 use crate::moves::redrive;
 use crate::replicas::CompletenessQuery;
+use crate::route::boxed_op::{BoxedOp, OpState, erase};
 use crate::route::peer_probe::TimeResponse;
 use crate::route::scatter::CombinedCall;
-use crate::route::{GroupHandle as _, Op, OpKind, Propose, Router, wire};
+use crate::route::{GroupHandle, Op, OpKind, Propose, Router, wire};
 use crate::storage_limits::StorageLimiter;
 use crate::storage_limits::UsageQuery;
 use crate::subscriptions::stats::SubscriptionStatsQuery;
@@ -51,6 +53,10 @@ pub(crate) struct PeerOps {
     pub(crate) shards: Arc<Shards>,
     pub(crate) transaction_shards: Arc<transactions::Shards>,
 }
+
+/// The execution of a peer's operation. It yields the encoded reply, or `None` if the operation cannot be
+/// decoded.
+type Execution<'a> = BoxFuture<'a, Option<Vec<u8>>>;
 
 fn undecodable(part: &str) -> Problem {
     let detail = format!("cannot decode the peer {part}; the brokers may run different releases");
@@ -83,109 +89,97 @@ impl PeerOps {
         Some(wire::encode_reply(&Ok::<_, MessageError>(outcomes)))
     }
 
-    /// Returns `None` if the operation cannot be decoded.
     #[expect(clippy::too_many_lines, reason = "one exhaustive match lists every operation")]
-    async fn execute(&self, kind: OpKind, group: GroupId, op: &[u8]) -> Option<Vec<u8>> {
+    fn execute<'a>(&'a self, kind: OpKind, group: GroupId, op: &'a [u8]) -> Execution<'a> {
         match kind {
-            OpKind::ProposeToQueue => self.run::<Propose<QueueHandle>>(group, op).await,
-            OpKind::ProposeToPartition => self.run::<Propose<PartitionHandle>>(group, op).await,
-            OpKind::ConfigureQueue => self.run::<configure::ConfigureQueue>(group, op).await,
-            OpKind::AwaitMoves => self.run::<AwaitMoves>(group, op).await,
-            OpKind::ConfigurePartition => {
-                self.run::<configure::ConfigurePartition>(group, op).await
-            }
-            OpKind::Receive => self.run::<queues::receive::Receive>(group, op).await,
-            OpKind::SettleJobs => self.run::<queues::settle::SettleJobs>(group, op).await,
-            OpKind::QueueLifetime => self.run::<queues::lifetime::LifetimeRequest>(group, op).await,
-            OpKind::SessionQuery => self.session_query(op),
-            OpKind::UpdateLink => self.run::<consumers::ops::UpdateLink>(group, op).await,
-            OpKind::PollLink => self.run::<consumers::ops::PollLink>(group, op).await,
-            OpKind::StoreAcks => self.run::<consumers::ops::StoreAcks>(group, op).await,
-            OpKind::ListConsumers => self.run::<consumers::ops::ListConsumers>(group, op).await,
-            OpKind::Peek => self.run::<queues::peek::Peek>(group, op).await,
+            OpKind::ProposeToQueue => self.run::<Propose<QueueHandle>>(group, op),
+            OpKind::ProposeToPartition => self.run::<Propose<PartitionHandle>>(group, op),
+            OpKind::ConfigureQueue => self.run::<configure::ConfigureQueue>(group, op),
+            OpKind::AwaitMoves => self.run::<AwaitMoves>(group, op),
+            OpKind::ConfigurePartition => self.run::<configure::ConfigurePartition>(group, op),
+            OpKind::Receive => self.run::<queues::receive::Receive>(group, op),
+            OpKind::SettleJobs => self.run::<queues::settle::SettleJobs>(group, op),
+            OpKind::QueueLifetime => self.run::<queues::lifetime::LifetimeRequest>(group, op),
+            OpKind::SessionQuery => async { self.session_query(op) }.boxed(),
+            OpKind::UpdateLink => self.run::<consumers::ops::UpdateLink>(group, op),
+            OpKind::PollLink => self.run::<consumers::ops::PollLink>(group, op),
+            OpKind::StoreAcks => self.run::<consumers::ops::StoreAcks>(group, op),
+            OpKind::ListConsumers => self.run::<consumers::ops::ListConsumers>(group, op),
+            OpKind::Peek => self.run::<queues::peek::Peek>(group, op),
             OpKind::Redrive => {
-                self.run_with::<_, redrive::Redrive>(group, op, self.storage_limiter.clone()).await
+                self.run_with::<_, redrive::Redrive>(group, op, self.storage_limiter.clone())
             }
-            OpKind::QueueLook => self.run::<queues::stats::QueueStatsQuery>(group, op).await,
-            OpKind::Take => self.run::<subscriptions::pull::PullPartition>(group, op).await,
-            OpKind::Ready => self.run::<subscriptions::pull::WaitForMessages>(group, op).await,
-            OpKind::SettleMessages => {
-                self.run::<subscriptions::settle::SettleMessages>(group, op).await
-            }
-            OpKind::Seek => self.run::<subscriptions::seek::Seek>(group, op).await,
-            OpKind::SubscriptionLook => self.run::<SubscriptionStatsQuery>(group, op).await,
-            OpKind::PartitionLook => self.run::<PartitionStatsQuery>(group, op).await,
-            OpKind::Page => self.run::<topics::read::ReadPage>(group, op).await,
-            OpKind::Grown => self.run::<topics::read::WaitForAppend>(group, op).await,
-            OpKind::Locate => self.run::<topics::read::Locate>(group, op).await,
-            OpKind::WholeQueue => self.run::<CompletenessQuery<QueueHandle>>(group, op).await,
-            OpKind::WholePartition => {
-                self.run::<CompletenessQuery<PartitionHandle>>(group, op).await
-            }
-            OpKind::Moves => self.run::<redrive::task::RedriveTaskRequest>(group, op).await,
-            OpKind::Answer => self.run::<request_reply::AwaitReply>(group, op).await,
-            OpKind::Question => self.run::<request_reply::ReplyAddressQuery>(group, op).await,
-            OpKind::QueueKeyReuse => self.run::<QueueKeyReuse>(group, op).await,
-            OpKind::PartitionKeyReuse => self.run::<PartitionKeyReuse>(group, op).await,
+            OpKind::QueueLook => self.run::<queues::stats::QueueStatsQuery>(group, op),
+            OpKind::Take => self.run::<subscriptions::pull::PullPartition>(group, op),
+            OpKind::Ready => self.run::<subscriptions::pull::WaitForMessages>(group, op),
+            OpKind::SettleMessages => self.run::<subscriptions::settle::SettleMessages>(group, op),
+            OpKind::Seek => self.run::<subscriptions::seek::Seek>(group, op),
+            OpKind::SubscriptionLook => self.run::<SubscriptionStatsQuery>(group, op),
+            OpKind::PartitionLook => self.run::<PartitionStatsQuery>(group, op),
+            OpKind::Page => self.run::<topics::read::ReadPage>(group, op),
+            OpKind::Grown => self.run::<topics::read::WaitForAppend>(group, op),
+            OpKind::Locate => self.run::<topics::read::Locate>(group, op),
+            OpKind::WholeQueue => self.run::<CompletenessQuery<QueueHandle>>(group, op),
+            OpKind::WholePartition => self.run::<CompletenessQuery<PartitionHandle>>(group, op),
+            OpKind::Moves => self.run::<redrive::task::RedriveTaskRequest>(group, op),
+            OpKind::Answer => self.run::<request_reply::AwaitReply>(group, op),
+            OpKind::Question => self.run::<request_reply::ReplyAddressQuery>(group, op),
+            OpKind::QueueKeyReuse => self.run::<QueueKeyReuse>(group, op),
+            OpKind::PartitionKeyReuse => self.run::<PartitionKeyReuse>(group, op),
             OpKind::DeadLetterSources => {
-                self.run::<queues::dead_letter_sources::SourcesQuery>(group, op).await
+                self.run::<queues::dead_letter_sources::SourcesQuery>(group, op)
             }
-            OpKind::Feed => self.run::<topics::fanout::Feed>(group, op).await,
-            OpKind::ProposeToStreams => self.run::<Propose<StreamsHandle>>(group, op).await,
-            OpKind::StreamLook => self.run::<streams::ReadStream>(group, op).await,
-            OpKind::StreamGrown => self.run::<streams::WaitForChange>(group, op).await,
-            OpKind::StreamUsed => self.run::<streams::TouchStream>(group, op).await,
-            OpKind::PrepareStream => self.run::<streams::PrepareStream>(group, op).await,
-            OpKind::WholeStreams => self.run::<CompletenessQuery<StreamsHandle>>(group, op).await,
-            OpKind::HandOverQueue => self.run::<TransferLeadership<QueueHandle>>(group, op).await,
-            OpKind::HandOverPartition => {
-                self.run::<TransferLeadership<PartitionHandle>>(group, op).await
-            }
-            OpKind::HandOverStreams => {
-                self.run::<TransferLeadership<StreamsHandle>>(group, op).await
-            }
+            OpKind::Feed => self.run::<topics::fanout::Feed>(group, op),
+            OpKind::ProposeToStreams => self.run::<Propose<StreamsHandle>>(group, op),
+            OpKind::StreamLook => self.run::<streams::ReadStream>(group, op),
+            OpKind::StreamGrown => self.run::<streams::WaitForChange>(group, op),
+            OpKind::StreamUsed => self.run::<streams::TouchStream>(group, op),
+            OpKind::PrepareStream => self.run::<streams::PrepareStream>(group, op),
+            OpKind::WholeStreams => self.run::<CompletenessQuery<StreamsHandle>>(group, op),
+            OpKind::HandOverQueue => self.run::<TransferLeadership<QueueHandle>>(group, op),
+            OpKind::HandOverPartition => self.run::<TransferLeadership<PartitionHandle>>(group, op),
+            OpKind::HandOverStreams => self.run::<TransferLeadership<StreamsHandle>>(group, op),
             OpKind::PushLook => {
-                self.run_with::<_, webhooks::FailureQuery>(group, op, self.endpoints.clone()).await
+                self.run_with::<_, webhooks::FailureQuery>(group, op, self.endpoints.clone())
             }
             OpKind::PauseQuery => {
-                self.run_with::<_, webhooks::PauseQuery>(group, op, self.endpoints.clone()).await
+                self.run_with::<_, webhooks::PauseQuery>(group, op, self.endpoints.clone())
             }
-            OpKind::OldestLook => self.run::<topics::stats::OldestMessageQuery>(group, op).await,
-            OpKind::Purge => self.run::<topics::purge::PurgePartition>(group, op).await,
-            OpKind::ReadBatches => self.run::<batches::ReadBatches>(group, op).await,
-            OpKind::WaitOnLeader => self.run::<topics::fetch::WaitOnLeader>(group, op).await,
-            OpKind::FetchBatches => self.run::<topics::fetch::FetchBatches>(group, op).await,
-            OpKind::ListOffset => self.run::<topics::offsets::OffsetQuery>(group, op).await,
-            OpKind::ReplicaStates => self.replica_states(op),
-            OpKind::FindOffset => self.run::<batches::FindOffset>(group, op).await,
+            OpKind::OldestLook => self.run::<topics::stats::OldestMessageQuery>(group, op),
+            OpKind::Purge => self.run::<topics::purge::PurgePartition>(group, op),
+            OpKind::ReadBatches => self.run::<batches::ReadBatches>(group, op),
+            OpKind::WaitOnLeader => self.run::<topics::fetch::WaitOnLeader>(group, op),
+            OpKind::FetchBatches => self.run::<topics::fetch::FetchBatches>(group, op),
+            OpKind::ListOffset => self.run::<topics::offsets::OffsetQuery>(group, op),
+            OpKind::ReplicaStates => async { self.replica_states(op) }.boxed(),
+            OpKind::FindOffset => self.run::<batches::FindOffset>(group, op),
             OpKind::DescribeProducers => {
-                self.run::<topics::transactions::DescribeProducers>(group, op).await
+                self.run::<topics::transactions::DescribeProducers>(group, op)
             }
-            OpKind::FindLeader => self.run::<topics::leader::FindLeader>(group, op).await,
-            OpKind::CountFrom => self.run::<CountFrom>(group, op).await,
-            OpKind::GroupCall => {
-                self.run_with::<_, GroupCall>(group, op, self.shards.clone()).await
-            }
+            OpKind::FindLeader => self.run::<topics::leader::FindLeader>(group, op),
+            OpKind::CountFrom => self.run::<CountFrom>(group, op),
+            OpKind::GroupCall => self.run_with::<_, GroupCall>(group, op, self.shards.clone()),
             OpKind::TransactionCall => {
                 self.run_with::<_, TransactionCall>(group, op, self.transaction_shards.clone())
-                    .await
             }
-            OpKind::ProducerHorizon => self.run::<ProducerHorizonQuery>(group, op).await,
+            OpKind::ProducerHorizon => self.run::<ProducerHorizonQuery>(group, op),
             OpKind::ProbeSubscription => {
-                self.run::<subscriptions::probe::ProbeSubscription>(group, op).await
+                self.run::<subscriptions::probe::ProbeSubscription>(group, op)
             }
             // A combined call does not contain another one.
-            OpKind::Combined => None,
-            OpKind::Copies => self.copies(op).await,
-            OpKind::AwaitRevision => self.await_revision(op).await,
-            OpKind::WriteCatalog => self.write_catalog(op).await,
-            OpKind::WriteCatalogGuarded => self.write_catalog_guarded(op).await,
-            OpKind::StorageUsage => self.storage_usage(op).await,
-            OpKind::Backup => self.backup(group, op).await,
-            OpKind::ExchangeTime => Some(wire::encode_reply(&Ok::<_, MessageError>(()))),
-            OpKind::SurveyLogs => self.survey_logs(op),
-            OpKind::ReadLogs => self.read_logs(op).await,
-            OpKind::RecoverReplica => self.recover_replica(group, op).await,
+            OpKind::Combined => ready(None).boxed(),
+            OpKind::Copies => self.copies(op).boxed(),
+            OpKind::AwaitRevision => self.await_revision(op).boxed(),
+            OpKind::WriteCatalog => self.write_catalog(op).boxed(),
+            OpKind::WriteCatalogGuarded => self.write_catalog_guarded(op).boxed(),
+            OpKind::StorageUsage => self.storage_usage(op).boxed(),
+            OpKind::Backup => self.backup(group, op).boxed(),
+            OpKind::ExchangeTime => {
+                ready(Some(wire::encode_reply(&Ok::<_, MessageError>(())))).boxed()
+            }
+            OpKind::SurveyLogs => async { self.survey_logs(op) }.boxed(),
+            OpKind::ReadLogs => self.read_logs(op).boxed(),
+            OpKind::RecoverReplica => self.recover_replica(group, op).boxed(),
         }
     }
 
@@ -204,19 +198,27 @@ impl PeerOps {
         }
     }
 
-    async fn run<O: Op>(&self, group: GroupId, op: &[u8]) -> Option<Vec<u8>> {
-        self.run_with::<(), O>(group, op, ()).await
+    fn run<O: Op>(&self, group: GroupId, op: &[u8]) -> Execution<'_> {
+        self.run_with::<(), O>(group, op, ())
     }
 
-    /// Returns `None` if the operation cannot be decoded.
-    async fn run_with<S, O: Op<S>>(&self, group: GroupId, op: &[u8], state: S) -> Option<Vec<u8>> {
-        let op: O = wire::decode(op)?;
+    fn run_with<S: OpState, O: Op<S>>(&self, group: GroupId, op: &[u8], state: S) -> Execution<'_> {
+        self.serve(group, wire::decode::<O>(op).map(|op| erase(op, state))).boxed()
+    }
+
+    async fn serve<H: GroupHandle>(
+        &self,
+        group: GroupId,
+        op: Option<BoxedOp<H>>,
+    ) -> Option<Vec<u8>> {
+        let op = op?;
+        let encode = op.outcome_encoder();
         let node = &self.router.node;
-        let mut span = peer_span(O::KIND, group);
+        let mut span = peer_span(op.options().kind, group);
         let lookup = span
             .recorded()
-            .and_then(|_| O::On::find(&node.directory(), group).and_then(|on| op.links(node, &on)));
-        let execute = span.instrument(self.router.serve(group, op, state));
+            .and_then(|_| H::find(&node.directory(), group).and_then(|on| op.links(node, &on)));
+        let execute = span.instrument(self.router.serve(group, op));
         let (links, outcome) = span_links::alongside(Vec::from_iter(lookup), execute).await;
         span_links::link(&mut span, links);
         trace::finish_peer_call(span, &outcome);
@@ -224,7 +226,7 @@ impl PeerOps {
             // The reply cannot carry the file and offset.
             tracing::error!(group = group.0, error = chain(error), "peer request failed");
         }
-        Some(wire::encode_reply(&outcome))
+        Some(encode(outcome))
     }
 
     async fn write_catalog(&self, write: &[u8]) -> Option<Vec<u8>> {

@@ -21,6 +21,7 @@ use api::broker::{CORRELATION_ID, REPLY_QUEUE, REPLY_SECONDS, REPLY_TO};
 use api::problem::Code;
 use chassis::Caller;
 use chassis::problem::Problem;
+use erased::boxed;
 use futures_util::future::BoxFuture;
 use messaging::ack::AckId;
 use messaging::config::QueueConfig;
@@ -141,6 +142,7 @@ impl RequestReply {
     }
 
     /// Sends a request to `queue` and waits for its reply.
+    #[boxed]
     pub async fn request(
         &self,
         queue: &Name,
@@ -205,6 +207,7 @@ impl RequestReply {
     }
 
     /// Returns the retained reply to an earlier [`Self::request`].
+    #[boxed]
     pub async fn fetch_reply(
         &self,
         queue: &Name,
@@ -217,6 +220,7 @@ impl RequestReply {
     }
 
     /// Waits for the message with this correlation id. Returns `None` if the wait limit passes.
+    #[boxed]
     pub async fn await_reply(
         &self,
         queue: &Name,
@@ -261,6 +265,7 @@ impl RequestReply {
 
     /// Stores the reply to a delivered request, then acknowledges the request. Returns `None` if
     /// the message has no reply address.
+    #[boxed]
     pub async fn reply(
         &self,
         queue: &Name,

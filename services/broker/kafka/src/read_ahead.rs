@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use broker_core::directory::{GroupId, PartitionHandle};
 use broker_core::topics::fetch::{FetchBatches, Fetched};
+use erased::SpawnErased as _;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -64,7 +65,7 @@ impl ReadAhead {
             }
         };
         let node = &server.broker.node;
-        node.tasks.spawn(node.draining.clone().run_until_cancelled_owned(task));
+        node.tasks.spawn_until(node.draining.clone(), task);
     }
 
     /// Returns the batches that were read ahead for `read`. Their bounds are out of date.

@@ -9,6 +9,7 @@ use broker_core::directory::{
     BrokerView, KafkaAddress, NodeId, PartitionHandle, TopicHandle, is_coordinator_topic,
 };
 use broker_core::error::NotFound;
+use erased::SortErased as _;
 use kafka::protocol::Uuid;
 use kafka::{Error, ErrorCode};
 use messaging::catalog::Placement;
@@ -119,7 +120,7 @@ impl Client {
             let is_up = self.broker().cluster.is_up(*node, view);
             brokers.push(ListedBroker { endpoint, rack, is_up });
         }
-        brokers.sort_by_key(|broker| broker.endpoint.id);
+        brokers.sort_erased_by_key(|broker| broker.endpoint.id);
         brokers
     }
 

@@ -125,11 +125,11 @@ impl Backup {
         let measured = Snapshot::clone(&store);
         // The task holds the permit, so it stays in use even if the request is cancelled.
         let measured =
-            tokio::task::spawn_blocking(move || (measure(&measured, padding), permit)).await?;
+            erased::spawn_blocking(move || (measure(&measured, padding), permit)).await?;
         let (Measurement { len, checksum }, permit) = measured;
         let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         let revision = store.revision();
-        tokio::task::spawn_blocking(move || send(&store, padding, &sender));
+        erased::spawn_blocking(move || send(&store, padding, &sender));
         Ok(Self { revision, checksum, len, chunks, permit })
     }
 

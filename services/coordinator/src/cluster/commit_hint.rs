@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _};
 use consensus::{HardState, Index, NodeId, Term};
+use erased::SpawnErased as _;
 use raft_node::{Group, Groups};
 use storage::Write;
 use tokio_util::task::TaskTracker;
@@ -77,7 +78,7 @@ pub(crate) async fn record(
             Some(position) => file.write_all_at(&encode(node, position), 0),
             None => Ok(()),
         };
-        if let Ok(Err(error)) = tasks.spawn_blocking(write).await {
+        if let Ok(Err(error)) = tasks.spawn_blocking_erased(write).await {
             tracing::debug!(%error, "cannot update the commit hint");
         }
         tokio::time::sleep(UPDATE_INTERVAL).await;

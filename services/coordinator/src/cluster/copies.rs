@@ -7,7 +7,7 @@ use chassis::Context;
 use chassis::copy_progress::{self, CopyReport};
 use chassis::jobs::Jobs;
 use consensus::{NodeId, Status};
-use futures_util::future::join_all;
+use erased::join_all;
 use raft_node::{Groups, MemberInfo};
 
 use crate::config::Settings;

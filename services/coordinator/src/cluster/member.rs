@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chassis::health::Check;
 use chassis::{Context, StartError};
+use erased::SpawnErased as _;
 use raft_node::{
     ClusterIdSource, Commands, DirectoryError, Group, Host, LocalMember, PeerService, Removed,
     Startup,
@@ -83,7 +84,7 @@ impl Member {
                 check,
                 context.stop.clone(),
             );
-            context.tasks.spawn(caught_up);
+            context.tasks.spawn_erased(caught_up);
         }
         context.listeners().set_own_authentication(shared_store.auth_flag());
         Ok(Self { local, group, shared_store, is_standalone })
@@ -107,7 +108,7 @@ impl Member {
             self.shared_store.clone(),
             context.tasks.clone(),
         );
-        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(record));
+        context.tasks.spawn_until(context.stop.clone(), record);
         super::stalls::watch(context, self.local.groups.clone(), self.group.clone());
     }
 

@@ -4,6 +4,7 @@ use chassis::Context;
 use chassis::group_health::{Condition, GroupHealth};
 use chassis::safe_to_stop::{self, MIN_REDUNDANT_MEMBERS, Params};
 use consensus::NodeId;
+use erased::SpawnErased as _;
 use raft_node::{Groups, MemberError, ReplicaMonitor, ReplicaState};
 
 use crate::config::Settings;
@@ -18,8 +19,8 @@ pub(super) fn watch(context: &Context<Settings>, groups: &Groups) {
     let mut monitor = ReplicaMonitor::new(groups.clone());
     let mut output = GroupHealth::new(&context.metrics, &health);
     let report = groups.clone().report_impairment(move || safe_to_stop::impairment(&health));
-    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(report));
-    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(async move {
+    context.tasks.spawn_until(context.stop.clone(), report);
+    context.tasks.spawn_until(context.stop.clone(), async move {
         loop {
             let list = members.list().await.unwrap_or_default();
             let lacks_voter =
@@ -33,7 +34,7 @@ pub(super) fn watch(context: &Context<Settings>, groups: &Groups) {
             let degraded = condition.map(|condition| (condition, TITLE.to_owned()));
             output.publish(Vec::from_iter(degraded)).await;
         }
-    }));
+    });
 }
 
 /// Returns the reasons why this node is not safe to stop.

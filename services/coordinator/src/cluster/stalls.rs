@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chassis::Context;
 use chassis::progress::{Cause, Progress};
+use erased::SpawnErased as _;
 use raft_node::{Group, Groups};
 
 use crate::config::Settings;
@@ -20,18 +21,18 @@ pub(super) fn watch(context: &Context<Settings>, groups: Groups, group: Group<St
     let dir = context.config.base.data_dir.clone();
     let wal = groups.wal().clone();
     let disk = progress.clone().watch_disk_within(election_timeout * DISK_ELECTIONS, dir, wal);
-    context.tasks.spawn(stop().run_until_cancelled_owned(disk));
+    context.tasks.spawn_until(stop(), disk);
     let quorum = progress.clone().watch_quorum(election_timeout, move || {
         let group = group.clone();
         async move { group.quorum_contact().await }
     });
-    context.tasks.spawn(stop().run_until_cancelled_owned(quorum));
-    context.tasks.spawn(stop().run_until_cancelled_owned(async move {
+    context.tasks.spawn_until(stop(), quorum);
+    context.tasks.spawn_until(stop(), async move {
         loop {
             progress.stalled_by(Cause::Disk).await;
             groups.isolate_until(progress.recovered_from(Cause::Disk)).await;
         }
-    }));
+    });
 }
 
 /// The stalls that end one stream or wait. As in etcd and Consul, a request that does not require a

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use chassis::ProcessArgs;
 use chassis::config::LimitSettings;
+use erased::InsertEach as _;
 
 use crate::limits::encoded_bytes;
 
@@ -171,7 +172,7 @@ fn from_environment(environment: &[(String, String)]) -> BTreeMap<String, String
         .filter(|(_, value)| !value.is_empty())
         .filter_map(|(name, value)| Some((values::flag_of_variable(name)?, value.clone())))
         .filter(|(flag, _)| is_etcd(flag))
-        .collect()
+        .insert_each()
 }
 
 /// Returns the native arguments that are equivalent to `flags`.

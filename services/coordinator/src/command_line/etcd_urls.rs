@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 
 use chassis::config::is_local_only_url;
+use erased::SortErased as _;
 
 use super::etcd::{FlagError, Settings};
 use super::etcd_tls::{CLIENT, PEER, TlsFlags};
@@ -108,7 +109,7 @@ impl Settings<'_> {
                 urls.push(url);
             }
         }
-        urls.sort_by_key(|url| !url.is_tls);
+        urls.sort_erased_by_key(|url| !url.is_tls);
         if urls.first().is_some_and(|url| url.is_tls) {
             self.check_scheme(flag, true, tls)?;
         }
@@ -132,7 +133,7 @@ impl Settings<'_> {
     fn advertise(&mut self) -> Result<(), FlagError> {
         let Some(mut urls) = self.read(ADVERTISE_CLIENTS, values::urls)? else { return Ok(()) };
         let has_tls = self.has(CLIENT.certificate);
-        urls.sort_by_key(|url| (values::is_tls(url) != has_tls, is_local_only_url(url)));
+        urls.sort_erased_by_key(|url| (values::is_tls(url) != has_tls, is_local_only_url(url)));
         self.check_scheme(ADVERTISE_CLIENTS, values::is_tls(&urls[0]), &CLIENT)?;
         self.set("advertise", values::authority(&urls[0]));
         for url in &urls[1..] {

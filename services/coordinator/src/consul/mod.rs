@@ -19,6 +19,7 @@ pub(crate) mod wire;
 use std::sync::Arc;
 
 use chassis::{Context, ServiceSettings, StartError};
+use erased::SpawnErased as _;
 use raft_node::Groups;
 use telemetry::metrics::Gauge;
 
@@ -77,7 +78,7 @@ impl Consul {
         });
         let shared = Arc::clone(&consul);
         let monitor = async move { shared.servers.monitor(&shared.agent).await };
-        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(monitor));
+        context.tasks.spawn_until(context.stop.clone(), monitor);
         Ok(consul)
     }
 }

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use erased::SortErased as _;
+
 use super::agent::Agent;
 use super::servers::{SERVER_SERVICE, Server};
 use crate::store::consul::{
@@ -121,7 +123,7 @@ impl<'a> CatalogView<'a> {
             .service(name)
             .filter(|instance| !is_exact || instance.service.name == name);
         let mut entries = self.entries(stored.chain(servers));
-        entries.sort_by(|a, b| a.position().cmp(&b.position()));
+        entries.sort_erased_by(|a, b| a.position().cmp(&b.position()));
         entries
     }
 

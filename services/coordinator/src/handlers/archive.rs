@@ -53,7 +53,7 @@ pub(super) async fn base(
     decode_request::<BaseRequest>(&body)?;
     let coordinator = app.coordinator().clone();
     coordinator.barrier().await?;
-    let captured = tokio::task::spawn_blocking(move || coordinator.recent_with_index()).await;
+    let captured = erased::spawn_blocking(move || coordinator.recent_with_index()).await;
     let (store, applied) = captured.map_err(|error| Problem::internal(&error))?;
     if store.cluster_id() == 0 {
         return Err(Problem::new(Code::NoLeader, "the cluster is starting; retry shortly"));
@@ -101,7 +101,7 @@ pub(super) async fn changes(
     let read =
         move || (changes::read(app.coordinator(), app.groups(), &request, confirmed_ms), permit);
     let (frames, permit) =
-        tokio::task::spawn_blocking(read).await.map_err(|error| Problem::internal(&error))?;
+        erased::spawn_blocking(read).await.map_err(|error| Problem::internal(&error))?;
     let frames = frames.map_err(|error| Problem::internal(&error))?;
     if let [.., Frame::Checkpoint(checkpoint), Frame::End] = &frames[..] {
         trace::archive("archive changes", checkpoint);

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use chassis::auth::Principal;
 use chassis::extract::Body;
 use chassis::problem::Problem;
+use erased::boxed;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::App;
@@ -40,17 +41,26 @@ impl<T: FromRequest<App, Rejection = Problem>> FromRequest<App> for Idempotent<T
     type Rejection = Problem;
 
     async fn from_request(request: Request, app: &App) -> Result<Self, Problem> {
-        let Some(key) = key(request.headers())? else {
-            return Ok(Self(None, T::from_request(request, app).await?));
+        let (keyed, request) = match key(request.headers())? {
+            Some(key) => with_fingerprint(request, app, key).await?,
+            None => (None, request),
         };
-        let (parts, body) = request.into_parts();
-        let key = scoped(app, &parts, key).await?;
-        let Body(body) = Body::from_request(Request::from_parts(parts.clone(), body), app).await?;
-        let fingerprint = fingerprint(&parts, &body);
-        let request = Request::from_parts(parts, body.into());
-        let body = T::from_request(request, app).await?;
-        Ok(Self(Some(store::Request { key, fingerprint }), body))
+        Ok(Self(keyed, T::from_request(request, app).await?))
     }
+}
+
+/// Reads the body of a request that has a key, and returns the request with its body in memory.
+#[boxed]
+async fn with_fingerprint(
+    request: Request,
+    app: &App,
+    key: Bytes,
+) -> Result<(Option<store::Request>, Request), Problem> {
+    let (parts, body) = request.into_parts();
+    let key = scoped(app, &parts, key).await?;
+    let Body(body) = Body::from_request(Request::from_parts(parts.clone(), body), app).await?;
+    let fingerprint = fingerprint(&parts, &body);
+    Ok((Some(store::Request { key, fingerprint }), Request::from_parts(parts, body.into())))
 }
 
 fn key(headers: &HeaderMap) -> Result<Option<Bytes>, Problem> {

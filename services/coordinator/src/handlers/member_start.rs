@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use api::coordinator::{Member, MemberStart};
+use erased::InsertEach as _;
 use raft_node::MemberList;
 
 /// Placeholder for a name that the operator must choose.
@@ -14,7 +15,7 @@ pub(super) fn instructions(member: &Member, list: &MemberList) -> MemberStart {
     let others = list.members.iter().filter(|other| other.node.to_string() != member.id);
     let others = others.filter(|other| !other.info.is_awaited && !other.info.peer_url.is_empty());
     let mut peers: BTreeMap<&str, &str> =
-        others.map(|other| (other.info.name.as_str(), other.info.peer_url.as_str())).collect();
+        others.map(|other| (other.info.name.as_str(), other.info.peer_url.as_str())).insert_each();
     peers.insert(name, &member.peer_url);
     let peer_listen = authority(&member.peer_url);
     MemberStart {

@@ -18,6 +18,7 @@ use chassis::problem::Problem;
 use chassis::resource::{Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, put};
 use chassis::sse::Event;
+use erased::InsertEach as _;
 
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::instance_write::{self, registered, represent, validate};
@@ -190,7 +191,7 @@ fn target(instance: Instance) -> TargetGroup {
     let labels = [("service", service), ("node", instance)].into_iter().chain(scheme);
     TargetGroup {
         targets: vec![target],
-        labels: labels.map(|(name, value)| (name.to_owned(), value)).collect(),
+        labels: labels.map(|(name, value)| (name.to_owned(), value)).insert_each(),
     }
 }
 

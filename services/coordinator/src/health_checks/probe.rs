@@ -10,6 +10,7 @@ use api::etcd::{HealthCheckRequest, HealthCheckResponse, ServingStatus, method};
 use client::descriptors::Priority;
 use client::etcd::{GrpcClient, GrpcCode};
 use client::{TlsConfig, TlsStream};
+use erased::SortErased as _;
 use http::StatusCode;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
@@ -139,7 +140,7 @@ impl Attempt<'_> {
             return Err(ProbeError::LinkLocal);
         }
         // An IPv6 address without a route can use up the whole timeout.
-        resolved.sort_by_key(SocketAddr::is_ipv6);
+        resolved.sort_erased_by_key(SocketAddr::is_ipv6);
         let stream = self.connect_any(resolved).await?;
         if !uses_tls {
             return Ok(Either::Right(stream));

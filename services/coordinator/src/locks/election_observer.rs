@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use erased::InsertEach as _;
 
 use crate::coordinator::Coordinator;
 use crate::error::Failure;
@@ -103,5 +104,5 @@ fn watch(coordinator: &Coordinator, store: &Store, name: &[u8]) -> Watcher<Watch
 
 fn candidates(store: &Store, name: &[u8]) -> BTreeMap<(Revision, Bytes), Arc<Record>> {
     let records = store.mvcc.wait_queue(name).into_iter();
-    records.map(|record| ((record.create_revision, record.key.to_bytes()), record)).collect()
+    records.map(|record| ((record.create_revision, record.key.to_bytes()), record)).insert_each()
 }

@@ -11,6 +11,7 @@ use api::etcd::{
 };
 use client::TlsConfig;
 use client::etcd::{GrpcClient, GrpcCode, GrpcStatus, GrpcStream};
+use erased::boxed;
 
 use super::error::MigrationError;
 use crate::store::Revision;
@@ -71,6 +72,7 @@ impl<'a> Etcd<'a> {
         Ok(etcd)
     }
 
+    #[boxed]
     async fn login(&self) -> Result<(), GrpcStatus> {
         let Some(Credentials { user, password }) = self.credentials else { return Ok(()) };
         let client = match within(TIMEOUT, self.anonymous.login(user, password)).await {

@@ -4,6 +4,7 @@
 use api::etcd::protobuf::Message as _;
 use api::etcd::{self, PermissionMessage};
 use bytes::Buf as _;
+use erased::SortErased as _;
 
 use crate::store::{KeyRange, Permission, PermissionKind, Revision};
 
@@ -93,7 +94,7 @@ impl StoredRole {
 /// Converts the permissions of a role. etcd can list a range twice, whereas the store needs one
 /// permission per range, so they are merged.
 pub(super) fn permissions(mut messages: Vec<PermissionMessage>) -> Vec<Permission> {
-    messages.sort_by(|a, b| (&a.key.0, &a.range_end.0).cmp(&(&b.key.0, &b.range_end.0)));
+    messages.sort_erased_by(|a, b| (&a.key.0, &a.range_end.0).cmp(&(&b.key.0, &b.range_end.0)));
     let mut permissions: Vec<Permission> = Vec::new();
     for message in messages {
         let range = KeyRange::with_etcd_end(message.key.0, message.range_end.0);

@@ -30,7 +30,7 @@ pub(crate) async fn record_error_response(
     let status = response.status();
     let peeked = peek(response, exchange).await;
     let body = peeked.as_deref().and_then(|frame| frame.as_ref().ok()?.data_ref());
-    let problem = body.and_then(|body| serde_json::from_slice::<ProblemDetails>(body).ok());
+    let problem = body.and_then(|body| erased::from_json::<ProblemDetails>(body).ok());
     let problem = problem.filter(|problem| !problem.code.is_empty());
     let code =
         problem.as_ref().map_or(code_of(status).as_str(), |problem| truncated(&problem.code));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::headers::MIRRORED;
+use erased::SpawnErased as _;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
@@ -82,7 +83,7 @@ impl Mirrors {
         let tasks = upstreams.tasks();
         let stop = tasks.stop.clone();
         let span = Span::internal("mirror").subject(mirrored.upstream.name()).start();
-        tasks.tracker.spawn(async move {
+        tasks.tracker.spawn_erased(async move {
             let exchange = async {
                 let Ok(mut response) = Box::pin(call(&mirrored, &metrics)).await else { return };
                 // Drain the body so that the connection can be reused.

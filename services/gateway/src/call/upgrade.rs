@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use chassis::chunk_reader::read_chunk;
+use erased::SpawnErased as _;
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, Response};
 use hyper::body::Incoming;
@@ -60,7 +61,7 @@ pub(crate) fn switch(
     head.headers.insert(UPGRADE, agreed);
     head.extensions.clear();
     let tasks = exchange.connection.tasks();
-    tasks.tracker.spawn(async move {
+    tasks.tracker.spawn_erased(async move {
         let upstream = exchange.connection.switched(upstream);
         tokio::select! {
             () = tunnel.run(client, upstream) => (),

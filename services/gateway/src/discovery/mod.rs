@@ -22,6 +22,7 @@ use api::gateway::latest::RouteSpec;
 use api::gateway::{ADMIN_URL, EndpointSource, HEALTH_PATH, PROTOCOL, Protocol, ZONE};
 use chassis::ServiceSettings as _;
 use client::etcd::{ChangedKeys, ClusterIdentity, Services, Snapshot};
+use erased::{InsertEach as _, SortErased as _};
 use telemetry::metrics::{Counter, Registry};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -128,7 +129,7 @@ impl Sources {
             .filter_map(|(name, spec)| {
                 Some((route_upstream(name), StaticEndpoints::of_route(spec)?))
             })
-            .collect();
+            .insert_each();
         let statics = || configured().chain(&route_endpoints);
         self.dns.set_names(
             statics().filter_map(|(_, statics)| Some(statics.name.clone()?.authority)).collect(),
@@ -271,7 +272,7 @@ fn add_instances(
     let mut authorities: BTreeSet<_> =
         endpoints.keys().map(|key| key.address.authority.clone()).collect();
     // Of two registrations of one address, the one that is not failing wins.
-    instances.sort_by_key(Routable::is_failing);
+    instances.sort_erased_by_key(Routable::is_failing);
     for (key, metadata) in instances.into_iter().filter_map(|instance| discovered(instance, zone)) {
         if authorities.insert(key.address.authority.clone()) {
             endpoints.insert(key, metadata);

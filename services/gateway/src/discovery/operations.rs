@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chassis::operations::{SUMMARY_MEDIA_TYPE, Summary};
-use futures_util::future::join_all;
+use erased::join_all;
 use http::HeaderValue;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use tokio::time::{Instant, sleep, timeout};

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use chassis::Context;
 use chassis::clock::Clock;
 use client::etcd::Snapshot;
+use erased::SpawnErased as _;
 use futures_util::future::select_all;
 use tokio::sync::watch;
 
@@ -49,7 +50,7 @@ pub(crate) fn start(snapshots: Vec<watch::Receiver<Arc<Snapshot>>>, context: &Co
         )),
     });
     let monitor = monitor(snapshots, publish, context.clock.clone());
-    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(monitor));
+    context.tasks.spawn_until(context.stop.clone(), monitor);
 }
 
 async fn monitor(

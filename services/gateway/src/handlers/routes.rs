@@ -13,6 +13,7 @@ use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get};
+use erased::InsertEach as _;
 use http::{HeaderMap, StatusCode};
 
 use super::{RoutesFileWatch, delete_document, get_document};
@@ -51,7 +52,7 @@ pub(super) async fn list(
     let stored = documents.entries.iter().map(view(RouteSource::Coordinator));
     let all = stored.chain(file.routes.iter().map(view(RouteSource::File)));
     // A route in the file overrides a stored route of the same name.
-    let by_name: BTreeMap<String, RouteView> = all.collect();
+    let by_name: BTreeMap<String, RouteView> = all.insert_each();
     let mut list = RouteList::default();
     list.routes = by_name.into_values().collect();
     list.refused = documents.invalid.clone();

@@ -11,7 +11,7 @@ const EXCERPT_CHARS: usize = 200;
 /// the start of its body.
 pub(crate) fn of_response(service: &str, status: StatusCode, body: &[u8]) -> ProblemDetails {
     let body = strip_bom(body);
-    let problem = serde_json::from_slice::<ProblemDetails>(body).ok();
+    let problem = erased::from_json::<ProblemDetails>(body).ok();
     let mut details = problem
         .filter(|problem| !problem.code.is_empty())
         .unwrap_or_else(|| ProblemDetails::new(code_of(status), String::new()));

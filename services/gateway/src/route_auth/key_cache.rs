@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use erased::SpawnErased as _;
 use http::header::{ACCEPT, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Uri};
 use resilience::{Clock as _, SystemClock};
@@ -251,7 +252,7 @@ impl KeyCache {
             let result = stop.run_until_cancelled(cache.fetch_after_cooldown()).await;
             cache.publish(result.unwrap_or_else(|| Err("the gateway is stopping".to_owned())));
         };
-        self.pool.tasks().tracker.spawn(task.untraced());
+        self.pool.tasks().tracker.spawn_erased(task.untraced());
     }
 
     async fn fetch_after_cooldown(&self) -> Result<KeySet, String> {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use api::gateway::latest::AuthSpec;
+use erased::SortErased as _;
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName};
 
@@ -50,7 +51,7 @@ impl Protection {
             .collect();
         let mut reserved: Vec<_> =
             routes.iter().flat_map(|protected| protected.reserved.clone()).collect();
-        reserved.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+        reserved.sort_erased_by(|a, b| a.as_str().cmp(b.as_str()));
         reserved.dedup();
         Self { routes, reserved }
     }

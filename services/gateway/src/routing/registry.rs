@@ -20,6 +20,7 @@ use chassis::problem::Problem;
 use chassis::resource::{ETag, WriteOptions};
 use client::Outcome;
 use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, TxnOp, TxnRequest};
+use erased::SpawnErased as _;
 use http::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -224,7 +225,7 @@ impl<T: Document> Registry<T> {
         let (publish, documents) = watch::channel(Arc::default());
         if let Some(mirror) = mirror {
             let stop = stop.clone();
-            tasks.spawn(async move {
+            tasks.spawn_erased(async move {
                 let following = follow(mirror.watch(), prefix, features, invalid, publish);
                 stop.run_until_cancelled(following).await;
             });

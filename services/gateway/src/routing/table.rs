@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use api::gateway::latest::RouteSpec;
 use api::gateway::{Balance, HttpMethod, RateKey, Redirect, RouteMatch, Share};
+use erased::InsertEach as _;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use resilience::balance::{Strategy, hash_of};
@@ -581,7 +582,7 @@ impl RouteTable {
     pub(crate) fn take_demand(&self) -> Demand {
         self.quota_shares()
             .map(|(route, share)| (route.to_owned(), share.take_demand(ROUND_INTERVAL)))
-            .collect()
+            .insert_each()
     }
 
     /// Returns the destination of a request, if any route matches.

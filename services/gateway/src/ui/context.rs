@@ -232,7 +232,7 @@ impl NodeReader<'_> {
     }
 
     pub(super) fn parse<T: DeserializeOwned>(&self, response: &Payload) -> Result<T, Problem> {
-        serde_json::from_slice(&response.body).map_err(|error| {
+        erased::from_json(&response.body).map_err(|error| {
             let detail = format!("invalid response from `{}`: {error}", self.service);
             Problem::new(Code::BadGateway, detail)
         })

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use diagnosis::{Fetcher, Nodes, Target};
-use futures_util::future::join_all;
+use erased::join_all;
 use tokio_util::sync::CancellationToken;
 
 use super::Dashboard;

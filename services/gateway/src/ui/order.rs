@@ -1,5 +1,6 @@
 //! The orders of the lists of queues, topics and consumer groups.
 
+use erased::SortErased as _;
 use serde::Deserialize;
 
 use super::format::natural_order;
@@ -56,7 +57,7 @@ impl Order {
             Self::Name => None,
         };
         let mut positions: Vec<usize> = (0..keys.len()).collect();
-        positions.sort_by(|a, b| {
+        positions.sort_erased_by(|a, b| {
             let [a, b] = [&keys[*a], &keys[*b]];
             number(b).cmp(&number(a)).then_with(|| natural_order(a.name, b.name))
         });

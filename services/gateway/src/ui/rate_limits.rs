@@ -4,7 +4,7 @@ use api::auth::Role;
 use axum::response::Response;
 use chassis::problem::Problem;
 use diagnosis::describe;
-use futures_util::future::join_all;
+use erased::{SortErased as _, join_all};
 use maud::{Markup, html};
 use percent_encoding::percent_decode_str;
 use telemetry::trace::WithContext as _;
@@ -50,7 +50,7 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Result<Response,
             }
         }
     }
-    rows.sort_by(|a, b| b.count.total_cmp(&a.count));
+    rows.sort_erased_by(|a, b| b.count.total_cmp(&a.count));
     let main = html! {
         h1 { "Rate limits" }
         (live("throttled", "Throttled clients", &table(&rows, &failures)))

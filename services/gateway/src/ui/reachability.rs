@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use api::gateway::{EndpointHealth, EndpointView};
-use futures_util::future::join_all;
+use erased::{SortErased as _, join_all};
 use maud::Markup;
 use telemetry::trace::WithContext as _;
 use tokio::net::TcpStream;
@@ -99,7 +99,8 @@ pub(super) async fn probe(
         let service = view.service;
         pending.push(async move {
             let mut endpoints = join_all(probes).await;
-            endpoints.sort_by(|a, b| format::natural_order(&label(&a.view), &label(&b.view)));
+            endpoints
+                .sort_erased_by(|a, b| format::natural_order(&label(&a.view), &label(&b.view)));
             ProbedUpstream { service, endpoints }
         });
     }

@@ -9,6 +9,7 @@ use api::problem::Code;
 use axum::response::Response;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
+use erased::SortErased as _;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
@@ -169,7 +170,7 @@ pub(super) async fn methods(
     context.caller.may_all(Role::Read)?;
     let documents = context.dashboard.data.methods.current();
     let mut all: Vec<(&String, &MethodSpec)> = documents.entries.iter().collect();
-    all.sort_by(|(name, _), (other_name, _)| format::natural_order(name, other_name));
+    all.sort_erased_by(|(name, _), (other_name, _)| format::natural_order(name, other_name));
     let (methods, links) = pager.select(&all);
     let names = methods.iter().map(|(_, spec)| spec.service.to_string()).collect();
     let upstreams = probe(&context, names).await;

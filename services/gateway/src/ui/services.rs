@@ -9,6 +9,7 @@ use chassis::Caller;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use client::etcd::{Instance, Mirror, Snapshot, failure_reason};
+use erased::SortErased as _;
 use maud::{Markup, html};
 
 use super::context::PageContext;
@@ -42,7 +43,7 @@ pub(super) async fn page(
         all.extend(instances.iter().map(|(name, instance)| Row { service, name, instance }));
     }
     all.retain(|row| pager.matches(row.service) || pager.matches(row.name));
-    all.sort_by(|a, b| {
+    all.sort_erased_by(|a, b| {
         format::natural_order(a.service, b.service).then(format::natural_order(a.name, b.name))
     });
     let (rows, links) = pager.select(&all);

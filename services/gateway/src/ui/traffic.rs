@@ -34,7 +34,7 @@ impl Dashboard {
     /// Encoding takes milliseconds with many routes, so it runs off the request threads.
     pub(super) async fn encoded_metrics(&self) -> String {
         let metrics = self.metrics.clone();
-        let encoding = tokio::task::spawn_blocking(move || metrics.encode(Format::OpenMetrics));
+        let encoding = erased::spawn_blocking(move || metrics.encode(Format::OpenMetrics));
         encoding.await.unwrap_or_default()
     }
 }

@@ -4,6 +4,7 @@ use api::broker::{TRANSACTIONS, Transaction, TransactionList};
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
+use erased::SortErased as _;
 use http::{Method, StatusCode};
 use maud::{Markup, html};
 
@@ -29,7 +30,7 @@ pub(super) async fn page(
         pager.matches(&transaction.id)
             || transaction.partitions.iter().any(|partition| pager.matches(partition))
     });
-    transactions.sort_by(|a, b| a.started_at.cmp(&b.started_at));
+    transactions.sort_erased_by(|a, b| a.started_at.cmp(&b.started_at));
     let (rows, links) = pager.select(&transactions);
     let content = html! {
         @if rows.is_empty() { p.quiet { "No matching open transactions." } }

@@ -4,6 +4,7 @@ use api::auth::Role;
 use api::gateway::{AvailabilityView, BreakerState};
 use axum::response::Response;
 use chassis::problem::Problem;
+use erased::SortErased as _;
 use maud::{Markup, html};
 
 use super::context::PageContext;
@@ -16,9 +17,9 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Result<Response,
     context.caller.may_all(Role::Read)?;
     let mut upstreams =
         reachability::probe(&context, context.gateway.upstreams().all_with_remote()).await;
-    upstreams.sort_by(|a, b| format::natural_order(&a.service, &b.service));
+    upstreams.sort_erased_by(|a, b| format::natural_order(&a.service, &b.service));
     let mut services = context.dashboard.data.availability.view();
-    services.sort_by(|a, b| format::natural_order(&a.service, &b.service));
+    services.sort_erased_by(|a, b| format::natural_order(&a.service, &b.service));
     let main = html! {
         h1 { "Upstreams" }
         (live("endpoints", "Endpoints", &endpoints(&upstreams)))

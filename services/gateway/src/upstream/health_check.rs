@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use api::gateway::latest::RouteSpec;
 use bytes::Bytes;
 use chassis::grpc;
-use futures_util::future::join_all;
+use erased::{SpawnErased as _, join_all};
 use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::response::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
@@ -160,7 +160,7 @@ pub(crate) async fn run(upstreams: &Upstreams, stop: CancellationToken) {
 
 /// The checks that were started together.
 struct Round {
-    checks: Vec<JoinHandle<Option<()>>>,
+    checks: Vec<JoinHandle<()>>,
     /// The time until the next check is due.
     pause: Duration,
 }
@@ -183,9 +183,7 @@ fn start_due_checks(upstreams: &Upstreams, now: Instant) -> Round {
                     checks_changed.notify_one();
                 }
             });
-            round
-                .checks
-                .push(tasks.tracker.spawn(tasks.stop.clone().run_until_cancelled_owned(checking)));
+            round.checks.push(tasks.tracker.spawn_until(tasks.stop.clone(), checking));
         }
     }
     round

@@ -48,7 +48,7 @@ pub(crate) async fn stream(replica: &ReplicaHandle) -> Result<Frames, Problem> {
     };
     let (frames, receiver) = mpsc::channel(FRAMES_MAX);
     let replica = replica.clone();
-    tokio::task::spawn_blocking(move || {
+    erased::spawn_blocking(move || {
         let _guards = (permit, log_pin);
         let skew_ms = replica.shared.time.skew().ms();
         let writer = BaseWriter { snapshot: &*snapshot, cursor: &cursor, skew_ms, frames: &frames };

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use erased::InsertEach as _;
 use storage::data_dir::Manifest;
 
 use super::DataDir;
@@ -53,7 +54,8 @@ impl DataDir {
             self.remove(FOLLOW);
         }
         let members = replication.members.iter();
-        let urls: BTreeMap<_, _> = members.map(|member| (&member.name, &member.peer_url)).collect();
+        let urls: BTreeMap<_, _> =
+            members.map(|member| (&member.name, &member.peer_url)).insert_each();
         self.set(PEER_URLS, serde_json::json!(urls).to_string());
     }
 

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use chassis::{Context, StartError};
+use erased::SortErased as _;
 use futures_util::StreamExt as _;
 use replication::{Epoch, Hash, Head, Index, Position};
 
@@ -89,7 +90,7 @@ async fn check_group_is_lost(
     let available_count = others.available.len() + usize::from(is_member);
     let is_majority = available_count > replication.members.len() / 2;
     if !others.available.is_empty() && (is_majority || others.has_working_primary) {
-        others.available.sort();
+        others.available.sort_erased();
         return Err(DirectoryError::MajorityAvailable { members: list(&others.available) }.into());
     }
     Ok(())

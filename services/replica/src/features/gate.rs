@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use erased::SortErased as _;
+
 use super::{ElementMarker, FeatureLevel, MemberLevels};
 
 /// Rounds of the survey for which a non-member follower counts after its last request.
@@ -135,7 +137,7 @@ impl FeatureGate {
     /// Returns the names of the members and followers that last ran a release without the feature.
     pub(crate) fn outdated_nodes(&self) -> Vec<String> {
         let mut names: Vec<_> = self.peers().outdated().cloned().collect();
-        names.sort();
+        names.sort_erased();
         names.dedup();
         names
     }

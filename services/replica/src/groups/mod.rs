@@ -17,7 +17,7 @@ use chassis::clock::Clock;
 use chassis::{Context, StartError};
 use client::TlsConfig;
 use client::http::Client;
-use futures_util::future::join_all;
+use erased::join_all;
 use replication::Position;
 use replication::slots::{GroupTag, Slot, Table};
 

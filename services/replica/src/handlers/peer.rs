@@ -10,6 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::Json;
 use chassis::routing::post;
+use erased::SpawnErased as _;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{HeaderName, HeaderValue, header};
 use tokio::sync::mpsc;
@@ -52,7 +53,7 @@ async fn stream(
     let copy_request = CopyRequest::from_headers(request.headers());
     let inbound = request.into_body().into_data_stream();
     let inbound = inbound.map_err(|error| PeerError::Broken(error.into()));
-    tasks.spawn(serve(replica.shared, inbound, outbound, process, copy_request, draining));
+    tasks.spawn_erased(serve(replica.shared, inbound, outbound, process, copy_request, draining));
     let frames = ReceiverStream::new(body).map(Ok::<Bytes, Infallible>);
     let binary = HeaderValue::from_static("application/octet-stream");
     let no_store = HeaderValue::from_static("no-store");
@@ -66,7 +67,7 @@ async fn link(State((replica, tasks, draining)): State<StreamState>, request: Re
     let outbound = Arc::new(FrameQueue::default());
     let inbound = request.into_body().into_data_stream();
     let inbound = inbound.map_err(|error| PeerError::Broken(error.into()));
-    tasks.spawn(pubsub::serve::serve(replica, inbound, Arc::clone(&outbound), draining));
+    tasks.spawn_erased(pubsub::serve::serve(replica, inbound, Arc::clone(&outbound), draining));
     let frames = outbound.into_stream(Downstream::KeepAlive.encode()).map(Ok::<Bytes, Infallible>);
     let headers =
         [(header::CONTENT_TYPE, "application/octet-stream"), (header::CACHE_CONTROL, "no-store")];

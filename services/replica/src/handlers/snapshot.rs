@@ -141,7 +141,7 @@ pub(super) async fn snapshot(
     let tag = replica.tag();
     let has_values = query.values.unwrap_or(replica.shared.config.redis.snapshot_values);
     let form = if has_values { CollectionForm::Value } else { CollectionForm::Elements };
-    tokio::task::spawn_blocking(move || {
+    erased::spawn_blocking(move || {
         if let Err(error) = write(&*pinned, &Origin { group, tag, skew }, form, &chunks) {
             let error = replica.read_error(&engine, error);
             tracing::error!(%error, "snapshot download aborted by a read error");

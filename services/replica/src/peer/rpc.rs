@@ -7,6 +7,7 @@ use std::time::Duration;
 use api::replica::Position;
 use chassis::StartError;
 use client::http::{Client, Config, Path};
+use erased::SpawnErased as _;
 use http::Method;
 use replication::digest::Sum;
 use replication::{Hash, MemberId};
@@ -267,7 +268,7 @@ impl Members {
         for member in self.all() {
             let members = self.clone();
             let replies = replies.clone();
-            self.tasks.spawn(async move {
+            self.tasks.spawn_erased(async move {
                 match members.call(member, operation, operation.timeout()).await {
                     Ok(reply) => {
                         let _ = replies.send((member, reply)).await;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api::auth::Role;
 use chassis::Caller;
+use erased::SpawnErased as _;
 use redis::{Error, Topology};
 
 use super::Server;
@@ -34,14 +35,14 @@ impl Server {
         tracing::info!(token = caller.name(), "a Redis client has requested a failover");
         let server = Arc::clone(self);
         let primary = topology.primary.clone();
-        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
+        self.tasks.spawn_until(self.stop.clone(), async move {
             let deadline = server.replica.deadline_or_default(None);
             match server.replica.shared.promotion.replace(primary.as_deref(), deadline).await {
                 Ok(primary) => tracing::info!(primary, "the requested failover is complete"),
                 Err(error) => tracing::warn!(%error, "the requested failover has failed"),
             }
             drop(in_progress);
-        }));
+        });
         Ok(())
     }
 }

@@ -6,6 +6,7 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
@@ -25,7 +26,7 @@ impl Lanes {
     pub(super) fn start(tasks: &TaskTracker) -> Self {
         let start = |_| {
             let (sender, connections) = mpsc::channel::<BoxFuture<'static, ()>>(QUEUE_MAX);
-            tasks.spawn(
+            tasks.spawn_erased(
                 ReceiverStream::new(connections).for_each_concurrent(None, |connection| connection),
             );
             sender

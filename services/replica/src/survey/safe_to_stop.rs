@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chassis::health::Health;
 use chassis::safe_to_stop::{self, MIN_REDUNDANT_MEMBERS, Params};
-use futures_util::future::join_all;
+use erased::join_all;
 use replication::MemberId;
 use tokio_util::sync::CancellationToken;
 

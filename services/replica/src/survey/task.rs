@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chassis::Context;
 use chassis::problem::chain;
+use erased::SpawnErased as _;
 use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::task::TaskTracker;
@@ -86,7 +87,7 @@ impl SurveyTask {
         let (fenced, reason) = oneshot::channel();
         let (first_round, done) = oneshot::channel();
         let stop = context.stop.clone();
-        context.tasks.spawn(async move {
+        context.tasks.spawn_erased(async move {
             if let Some(reason) = stop.run_until_cancelled(self.run(first_round)).await {
                 let _ = fenced.send(reason);
             }
@@ -254,7 +255,7 @@ impl SurveyTask {
             return;
         }
         let mut dir = self.dir.clone();
-        match self.tasks.spawn_blocking(move || dir.store().map(|()| dir)).await {
+        match self.tasks.spawn_blocking_erased(move || dir.store().map(|()| dir)).await {
             Ok(Ok(stored)) => self.dir = stored,
             Ok(Err(error)) => {
                 tracing::debug!(error = chain(&error), "cannot update the manifest");
@@ -275,10 +276,10 @@ pub(crate) fn publish_cluster_id(
     }
     let members = context.members.clone();
     let stop = context.stop.clone();
-    context.tasks.spawn(stop.run_until_cancelled_owned(async move {
+    context.tasks.spawn_until(stop, async move {
         let identified = view.wait_for(|view| view.cluster_id().is_some()).await;
         if let Some(id) = identified.ok().and_then(|view| view.cluster_id()) {
             members.set_cluster_id(id);
         }
-    }));
+    });
 }

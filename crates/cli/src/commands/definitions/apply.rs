@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use api::plan::{PLAN, PlanResponse, PlanResult};
+use erased::SortErased as _;
 use http::Method;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -191,7 +192,7 @@ fn errors(definitions: &[Definition], results: &[PlanResult]) -> Vec<FileError> 
 }
 
 fn invalid_file(source: &str, mut errors: Vec<FileError>) -> anyhow::Error {
-    errors.sort_by_key(|error| error.line);
+    errors.sort_erased_by_key(|error| error.line);
     let total = count(errors.len() as u64, "error");
     let lines = errors.iter().map(|error| format!("\n{source}:{}: {}", error.line, error.message));
     anyhow::anyhow!("{source} has {total}, so nothing was changed{}", lines.collect::<String>())

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use api::plan::HIDDEN;
+use erased::SortErased as _;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -21,7 +22,7 @@ pub(super) struct Difference {
 pub(super) fn between(before: &Value, after: &Value) -> Vec<Difference> {
     let mut differences = Vec::new();
     compare("", Some(before), Some(after), &mut differences);
-    differences.sort_by(|first, second| first.setting.cmp(&second.setting));
+    differences.sort_erased_by(|first, second| first.setting.cmp(&second.setting));
     differences
 }
 

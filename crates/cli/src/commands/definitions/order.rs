@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use erased::InsertEach as _;
+
 use super::{Definition, Kind};
 use crate::commands::settings::except;
 
@@ -18,7 +20,7 @@ pub(super) fn sort(definitions: Vec<Definition>) -> WriteOrder {
     let (queues, others): (Vec<_>, Vec<_>) =
         definitions.into_iter().partition(|definition| *definition.kind == Kind::QUEUE);
     let mut pending: BTreeMap<_, _> =
-        queues.into_iter().map(|queue| (queue.name.clone(), queue)).collect();
+        queues.into_iter().map(|queue| (queue.name.clone(), queue)).insert_each();
     let mut order = WriteOrder { cycle_starts: Vec::new(), definitions: Vec::new() };
     while let Some((_, first)) = pending.pop_first() {
         // Each queue of a chain is followed by its dead-letter queue, so it is written in reverse.

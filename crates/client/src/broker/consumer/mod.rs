@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use api::broker::{MAX_RECEIVE, Retry};
 use api::problem::Code;
+use erased::join_all;
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
 use serde::Deserialize;
 use telemetry::trace::WithContext as _;
 use tokio::sync::Semaphore;

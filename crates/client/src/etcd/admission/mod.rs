@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use api::coordinator::InstanceValue;
+use erased::InsertEach as _;
 
 use super::identity::{RecordedCluster, record_key};
 use super::{
@@ -222,7 +223,7 @@ impl Attempt<'_> {
                 .partition(|cluster| cluster.identity.conflicts_with(&self.identity));
         let recorded = &conflicting.first()?.identity;
         let nodes: BTreeMap<_, _> =
-            conflicting.iter().flat_map(|cluster| cluster.nodes.clone()).collect();
+            conflicting.iter().flat_map(|cluster| cluster.nodes.clone()).insert_each();
         let occupied = nodes.values().filter(|address| self.occupies(address)).count();
         let is_in_place = occupied * 2 > nodes.len();
         let is_barred = self.record.is_barred(&self.identity);

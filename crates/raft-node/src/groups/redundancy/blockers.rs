@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use consensus::{GroupId, Index, NodeId};
+use erased::InsertEach as _;
 
 use crate::transport::replicas::{NodeReport, ReplicaReport};
 
@@ -60,7 +61,7 @@ impl StopBlocker {
 pub(super) fn commit_indexes(own: &NodeReport, reports: &Reports) -> BTreeMap<GroupId, Index> {
     let commit =
         |(group, local): (&GroupId, _)| (*group, most_recent(*group, local, reports).commit);
-    own.replicas.iter().map(commit).collect()
+    own.replicas.iter().map(commit).insert_each()
 }
 
 fn most_recent<'a>(

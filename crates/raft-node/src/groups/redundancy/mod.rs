@@ -62,7 +62,7 @@ async fn can_sync(shared: &Shared) -> bool {
             let _guard = guard;
             std::fs::File::open(dir)?.sync_all()
         };
-        tokio::task::spawn_blocking(sync).await
+        erased::spawn_blocking(sync).await
     };
     matches!(tokio::time::timeout(SYNC_TIMEOUT, sync).await, Ok(Ok(Ok(()))))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use consensus::{GroupId, Index};
+use erased::InsertEach as _;
 use tokio::time::{Duration, Instant};
 
 use crate::groups::Groups;
@@ -54,7 +55,7 @@ impl ReplicaMonitor {
         let report = call(&shared.driver, Input::Report).await.unwrap_or_default();
         if self.recorded_at.elapsed() >= MAX_LAG {
             let commits = report.replicas.iter().map(|(group, replica)| (*group, replica.commit));
-            self.due = std::mem::replace(&mut self.recorded, commits.collect());
+            self.due = std::mem::replace(&mut self.recorded, commits.insert_each());
             self.recorded_at = Instant::now();
         }
         let mut states = BTreeMap::new();

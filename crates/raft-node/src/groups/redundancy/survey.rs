@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{Index, NodeId};
-use futures_util::future::join_all;
+use erased::{boxed, join_all};
 use http::StatusCode;
 use tokio::time::Duration;
 
@@ -48,6 +48,7 @@ impl Groups {
         Ok(found)
     }
 
+    #[boxed]
     async fn survey(&self, peers: BTreeSet<NodeId>, own: &NodeReport) -> Reports {
         let query = |node| async move {
             let report = match self.transport().replicas(node, RESPONSE_TIMEOUT).await? {

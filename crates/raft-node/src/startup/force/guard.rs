@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{Membership, NodeId, VoteResult};
-use futures_util::future::join_all;
+use erased::{InsertEach as _, boxed, join_all};
 use tokio::time::{Duration, Instant};
 
 use super::ForceError;
@@ -18,6 +18,7 @@ const PROBE_WINDOW: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Probes the other members of `old`, at their stored and their configured URLs.
+#[boxed]
 pub(super) async fn check(
     startup: &Startup,
     groups: &Groups,
@@ -67,5 +68,5 @@ async fn probe(groups: &Groups, urls: &BTreeSet<String>) -> BTreeMap<NodeId, Nod
         }
     });
     let descriptors = join_all(probes).await.into_iter().flatten();
-    descriptors.filter_map(|descriptor| Some((descriptor.node()?, descriptor))).collect()
+    descriptors.filter_map(|descriptor| Some((descriptor.node()?, descriptor))).insert_each()
 }

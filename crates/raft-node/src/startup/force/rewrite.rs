@@ -25,7 +25,7 @@ impl StoredGroup {
     /// Reads the group. Writes nothing.
     pub(super) async fn load(groups: &Groups, id: GroupId) -> Result<Self, ForceError> {
         let groups = groups.clone();
-        let load = tokio::task::spawn_blocking(move || {
+        let load = erased::spawn_blocking(move || {
             let disk = load::load(groups.wal(), groups.snapshots(), id, &Membership::default())?;
             Ok(Self { groups, id, disk })
         });
@@ -70,7 +70,7 @@ impl StoredGroup {
         let wal = self.groups.wal().clone();
         let group = self.id;
         let index = self.last_index().next();
-        let save = tokio::task::spawn_blocking(move || {
+        let save = erased::spawn_blocking(move || {
             self.replay(&mut machine).map_err(ForceError::Unreadable)?;
             amend(&mut machine);
             let encode = machine.snapshot();

@@ -21,6 +21,7 @@ use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{delete, get, post};
 use consensus::NodeId;
+use erased::InsertEach as _;
 use http::StatusCode;
 use messaging::catalog::{Catalog, Placement};
 use messaging::ids::Name;
@@ -392,7 +393,7 @@ fn start_command(node: NodeId, members: &MemberList) -> String {
     let others = members.members.iter().filter(|other| other.node != node);
     let others = others.filter(|other| !other.info.is_awaited && !other.info.peer_url.is_empty());
     let mut peers: std::collections::BTreeMap<&str, &str> =
-        others.map(|other| (&*other.info.name, &*other.info.peer_url)).collect();
+        others.map(|other| (&*other.info.name, &*other.info.peer_url)).insert_each();
     peers.insert(name, url);
     let listen =
         url.trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/');

@@ -5,6 +5,7 @@ use std::time::Duration;
 use api::broker::BackupSummary;
 use bytes::Bytes;
 use consensus::{GroupId, NodeId};
+use erased::{SpawnErased as _, boxed};
 use futures_util::{Stream, stream};
 use messaging::catalog::{CATALOG, Kind};
 use messaging::export::Export;
@@ -55,6 +56,7 @@ pub(super) fn body_stream(
 
 impl Backups {
     /// Captures the whole cluster, and starts to encode it in a background task.
+    #[boxed]
     pub async fn back_up(&self, freshness: Freshness) -> Result<Download, BackupError> {
         let permit = self.sessions.admit_download()?;
         let plan =
@@ -64,7 +66,7 @@ impl Backups {
         let header = format::header(&summary);
         let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
         let draining = self.node.draining.clone();
-        self.node.tasks.spawn(async move {
+        self.node.tasks.spawn_erased(async move {
             let _permit = permit;
             let writer = Writer { plan: &plan, sender, hash: Sha256::new() };
             let written = draining.run_until_cancelled(writer.write(header)).await;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use consensus::{GroupId, NodeId};
-use futures_util::future::join_all;
+use erased::{SpawnErased as _, join_all};
 use messaging::catalog::CATALOG;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -36,7 +36,7 @@ impl Lease {
         let caller = Arc::new(Caller { backups: backups.clone(), backup, called });
         let dropped = CancellationToken::new();
         let keep_alive = Arc::clone(&caller).keep_alive(dropped.clone());
-        backups.node.tasks.spawn(backups.node.stop.clone().run_until_cancelled_owned(keep_alive));
+        backups.node.tasks.spawn_until(backups.node.stop.clone(), keep_alive);
         Self { caller, _release: dropped.drop_guard() }
     }
 

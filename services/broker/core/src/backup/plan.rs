@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{GroupId, Index, NodeId, Term};
-use futures_util::future::join_all;
+use erased::{SortErased as _, join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand, Kind, Placement};
 
@@ -207,7 +207,7 @@ impl Planner {
     /// Takes the catalog from this broker's log, and each group from the best reachable log.
     async fn without_quorum(self) -> Result<Plan, BackupError> {
         let groups = self.lease.backups().node.groups.clone();
-        let replay = tokio::task::spawn_blocking(move || {
+        let replay = erased::spawn_blocking(move || {
             let mut machine = CatalogMachine::default();
             groups.replay(CATALOG, &mut machine).map_err(SourceError::unreadable)?;
             Ok(machine.state)
@@ -247,7 +247,7 @@ impl Backups {
     pub(super) fn replicas(&self, placement: &Placement) -> Vec<NodeId> {
         let intact = placement.replicas.iter().filter(|replica| !replica.damaged);
         let mut nodes: Vec<NodeId> = intact.map(|replica| replica.node).collect();
-        nodes.sort_by_key(|node| {
+        nodes.sort_erased_by_key(|node| {
             (*node != self.node.id(), self.router.peers.is_unresponsive(*node))
         });
         nodes

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use consensus::GroupId;
+use erased::SpawnErased as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -64,7 +65,7 @@ impl Sessions {
         let replica = PinnedReplica { capture, source: Arc::new(tokio::sync::Mutex::new(source)) };
         let mut sessions = self.lock();
         let session = sessions.entry(backup).or_insert_with(|| {
-            self.node.tasks.spawn(expire(self.clone(), backup));
+            self.node.tasks.spawn_erased(expire(self.clone(), backup));
             Session { renewed: Instant::now(), groups: BTreeMap::new() }
         });
         session.groups.insert(group, replica);

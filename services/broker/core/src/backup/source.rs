@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use consensus::{GroupId, Index, Term};
+use erased::SpawnErased as _;
 use messaging::catalog::Kind as GroupKind;
 use messaging::export::Export;
 use raft_node::{Group, Groups};
@@ -220,7 +221,7 @@ fn compact_after_release<M: Capturable>(node: &Arc<Node>, group: Group<M>, captu
             let _ = group.propose_freeing(no_op).await;
         }
     };
-    node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(compact));
+    node.tasks.spawn_until(node.stop.clone(), compact);
 }
 
 /// Receives the records of a group from the thread that encodes them.
@@ -235,7 +236,7 @@ impl ChunkReader {
     fn start(node: &Node, group: GroupId, capture: Arc<Capture>, content: Content) -> Self {
         let (sender, chunks) = mpsc::channel(READ_AHEAD);
         let groups = node.groups.clone();
-        node.tasks.spawn_blocking(move || {
+        node.tasks.spawn_blocking_erased(move || {
             let mut output = ChunkWriter { buffer: Vec::new(), sender };
             let written = content.write(&mut output, &groups, group).and_then(|()| output.flush());
             drop(capture);

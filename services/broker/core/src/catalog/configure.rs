@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use erased::{InsertEach as _, boxed};
 use messaging::catalog::SubscriptionEntry;
 use messaging::cleaner;
 use messaging::config::Start;
@@ -98,6 +99,7 @@ pub(crate) async fn configure_queue(ctx: &OpContext<QueueHandle>) -> Result<(), 
 }
 
 /// Proposes the settings and subscription changes that the partition's log does not have yet.
+#[boxed]
 pub(crate) async fn configure_partition(
     ctx: &OpContext<PartitionHandle>,
 ) -> Result<(), MessageError> {
@@ -108,7 +110,7 @@ pub(crate) async fn configure_partition(
     let query = |machine: &mut PartitionMachine| {
         let subscriptions = machine.state.subscriptions();
         let versions = subscriptions.map(|(id, subscription)| (id, subscription.version()));
-        let versions: BTreeMap<SubscriptionId, u64> = versions.collect();
+        let versions: BTreeMap<SubscriptionId, u64> = versions.insert_each();
         (machine.state.version(), versions, machine.state.is_upgraded())
     };
     let (version, applied, is_upgraded) = group.local(query).await?;

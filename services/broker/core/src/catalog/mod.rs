@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use api::problem::Code;
 use consensus::GroupId;
+use erased::boxed;
 use futures_util::future::{BoxFuture, try_join_all};
 use messaging::catalog::{
     Catalog, CatalogCommand, CatalogRejection, Changed, KafkaCommand, ReplicationFactor,
@@ -88,6 +89,7 @@ impl CatalogAdmin {
     }
 
     /// Creates a queue or replaces its settings. Preserves those that only the SQS API can set.
+    #[boxed]
     pub async fn put_queue(
         &self,
         name: Name,
@@ -124,6 +126,7 @@ impl CatalogAdmin {
     }
 
     /// Creates a queue with its SQS metadata, or changes it if it still has the version `seen`.
+    #[boxed]
     pub async fn put_queue_as(
         &self,
         name: Name,
@@ -136,6 +139,7 @@ impl CatalogAdmin {
     }
 
     /// Applies a catalog command and waits until the affected groups have the new settings.
+    #[boxed]
     pub async fn change(&self, command: CatalogCommand) -> Result<Changed, AdminError> {
         match command {
             CatalogCommand::DeleteQueue { name } => self.delete_queue(name).await,

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use erased::join_all;
+use futures_util::future::BoxFuture;
 use messaging::ids::SubscriptionId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::broker::CopyLimitResponse;
 use chassis::Context;
+use erased::{SpawnErased as _, boxed};
 use messaging::catalog::Catalog;
 
 use super::ClusterAdmin;
@@ -18,6 +19,7 @@ impl ClusterAdmin {
     }
 
     /// Sets the limit of all brokers, or returns them to their settings if it is `None`.
+    #[boxed]
     pub async fn set_copy_limit(
         &self,
         mib_per_second: Option<u64>,
@@ -56,5 +58,5 @@ pub(crate) fn follow(context: &Context<Settings>, node: Arc<Node>) {
             }
         }
     };
-    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(following));
+    context.tasks.spawn_until(context.stop.clone(), following);
 }

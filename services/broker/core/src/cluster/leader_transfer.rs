@@ -7,6 +7,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use consensus::{GroupId, Index, NodeId, RoleName, Status, Term};
+use erased::boxed;
 use futures_util::{StreamExt as _, stream};
 use messaging::catalog::CatalogCommand;
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,7 @@ pub struct TransferSummary {
 
 impl ClusterAdmin {
     /// Transfers leadership of a group to `to`, and makes that broker its preferred leader.
+    #[boxed]
     pub async fn transfer(
         &self,
         handle: &AnyGroup,
@@ -75,6 +77,7 @@ impl ClusterAdmin {
 
     /// Transfers leadership of every group that `from` leads: to `to`, or by default to the most
     /// up-to-date voter.
+    #[boxed]
     pub async fn transfer_all(&self, from: NodeId, to: Option<NodeId>) -> TransferSummary {
         let directory = self.node.directory();
         let mut groups: Vec<AnyGroup> = directory.groups.values().cloned().collect();
@@ -98,6 +101,7 @@ impl ClusterAdmin {
         summary
     }
 
+    #[boxed]
     async fn transfer_group(
         &self,
         handle: &AnyGroup,

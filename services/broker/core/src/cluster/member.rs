@@ -6,6 +6,7 @@ use std::time::Duration;
 use chassis::clock_file::ClockFile;
 use chassis::health::Check;
 use chassis::{Context, StartError};
+use erased::SpawnErased as _;
 use messaging::catalog::{CATALOG, MAX_BROKERS};
 use messaging::frame;
 use raft_node::{
@@ -90,7 +91,9 @@ impl Member {
         time.mark_joined();
         // The clock file is written only now, so that a rejected start writes nothing.
         let recorded = time.clone();
-        context.tasks.spawn(clock_file.record(move || recorded.now_ms(), context.stop.clone()));
+        context
+            .tasks
+            .spawn_erased(clock_file.record(move || recorded.now_ms(), context.stop.clone()));
         let groups = &local.groups;
         groups.use_run_tables_after_upgrade();
         context.members.set(groups.any_peer_at(cluster));
@@ -125,7 +128,7 @@ impl Member {
         check.fail(
             "this broker has not caught up with the catalog yet, or the catalog has no leader",
         );
-        tasks.spawn(async move {
+        tasks.spawn_erased(async move {
             let caught_up = async {
                 loop {
                     let me = node.id();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use consensus::NodeId;
+use erased::boxed;
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand, CatalogRejection};
 use raft_node::{MemberEntry, MemberError, MemberList, MemberRequest, Members};
 
@@ -12,6 +13,7 @@ use crate::error::AdminError;
 
 impl ClusterAdmin {
     /// Returns the locally applied catalog and the members of its Raft group.
+    #[boxed]
     pub async fn cluster(&self) -> Result<(Catalog, MemberList), AdminError> {
         let catalog = self.node.local_catalog().await?;
         Ok((catalog, self.members().list().await?))
@@ -33,6 +35,7 @@ impl ClusterAdmin {
     }
 
     /// Reserves a member slot for a broker that joins later.
+    #[boxed]
     pub async fn add_broker(
         &self,
         name: String,
@@ -47,6 +50,7 @@ impl ClusterAdmin {
     }
 
     /// Removes a broker permanently. Fails while it hosts replicas.
+    #[boxed]
     pub async fn remove_broker(&self, node: NodeId) -> Result<(), AdminError> {
         match self.node.manage(&CatalogCommand::Forget { node }).await {
             // The broker never joined, or this request is a retry.
@@ -58,11 +62,13 @@ impl ClusterAdmin {
     }
 
     /// Starts or stops moving all replicas off a broker.
+    #[boxed]
     pub async fn drain_broker(&self, node: NodeId, on: bool) -> Result<(), AdminError> {
         self.node.manage(&CatalogCommand::SetDraining { node, on }).await.map(drop)
     }
 
     /// Finds a member by id or name.
+    #[boxed]
     pub async fn find_broker(&self, text: &str) -> Result<MemberEntry, AdminError> {
         let list = self.members().list().await?;
         let is_match =

@@ -2,6 +2,7 @@
 
 use api::broker::{GroupMove, GroupView};
 use consensus::{GroupId, NodeId, Term};
+use erased::boxed;
 use messaging::catalog::{Catalog, Kind, Placement};
 
 use super::ClusterAdmin;
@@ -10,6 +11,7 @@ use crate::error::AdminError;
 
 impl ClusterAdmin {
     /// Returns the placements of `groups` in order, omitting groups that were just deleted.
+    #[boxed]
     pub async fn placements(&self, groups: &[GroupId]) -> Result<Vec<GroupView>, AdminError> {
         let catalog = self.node.local_catalog().await?;
         let view = |group: &GroupId| {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use chassis::health::Health;
+use erased::SpawnErased as _;
 
 use crate::route::Router;
 
@@ -13,7 +14,7 @@ pub(crate) fn watch(router: Arc<Router>, health: &Health) {
     let check = health.check("leader", "starting");
     check.pass();
     let tasks = router.node.tasks.clone();
-    tasks.spawn(async move {
+    tasks.spawn_erased(async move {
         let mut leadership = router.node.catalog.leadership();
         let watching = async {
             loop {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use chassis::problem::chain;
 use consensus::{GroupId, NodeId};
+use erased::InsertEach as _;
 use futures_util::{StreamExt as _, stream};
 use messaging::catalog::{
     BrokerRegistration, Catalog, CatalogCommand, ChangedItem, Placement, ReplicaStart, Topic,
@@ -298,7 +299,7 @@ impl Reconciler {
             };
             (subscription.clone(), handle)
         });
-        let subscriptions: BTreeMap<_, _> = subscriptions.collect();
+        let subscriptions: BTreeMap<_, _> = subscriptions.insert_each();
         let metrics = before.map_or_else(
             || self.metrics.destination(name.as_str(), ""),
             |before| before.metrics.clone(),

@@ -7,6 +7,7 @@ use chassis::Context;
 use chassis::group_health::{Condition, GroupHealth};
 use chassis::safe_to_stop::{self, MIN_REDUNDANT_MEMBERS, Params};
 use consensus::{GroupId, NodeId};
+use erased::{SpawnErased as _, boxed};
 use messaging::catalog::{CATALOG, Catalog};
 use raft_node::{ReplicaMonitor, ReplicaState, StopBlocker};
 
@@ -23,13 +24,13 @@ pub(crate) fn watch(context: &Context<Settings>, router: Arc<Router>) {
     let mut monitor = ReplicaMonitor::new(groups.clone());
     let mut output = GroupHealth::new(&context.metrics, &health);
     let report = groups.report_impairment(move || safe_to_stop::impairment(&health));
-    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(report));
-    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(async move {
+    context.tasks.spawn_until(context.stop.clone(), report);
+    context.tasks.spawn_until(context.stop.clone(), async move {
         while let Ok(catalog) = router.node.local_catalog().await {
             let local = monitor.sample().await;
             output.publish(degraded(&router, &catalog, &local)).await;
         }
-    }));
+    });
 }
 
 /// Lists each degraded group with its condition and title. It covers all groups of the cluster,
@@ -80,6 +81,7 @@ fn degraded(
 
 impl ClusterAdmin {
     /// Returns the reasons why this broker is not safe to stop, or `None` if it is shutting down.
+    #[boxed]
     pub async fn reasons_not_to_stop(&self, params: Params) -> Option<Vec<String>> {
         let blockers = self.node.groups.stop_blockers().await.ok()?;
         let catalog = self.node.local_catalog().await.ok()?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chassis::Context;
 use chassis::progress::Cause;
+use erased::SpawnErased as _;
 
 use crate::config::Settings;
 use crate::node::Node;
@@ -22,16 +23,16 @@ pub(crate) fn watch(context: &Context<Settings>, node: &Node) {
     let dir = context.config.base.data_dir.clone();
     let wal = groups.wal().clone();
     let disk = progress.clone().watch_disk_within(election_timeout * DISK_ELECTIONS, dir, wal);
-    context.tasks.spawn(stop().run_until_cancelled_owned(disk));
+    context.tasks.spawn_until(stop(), disk);
     let quorum = progress.clone().watch_quorum(election_timeout, move || {
         let group = group.clone();
         async move { group.quorum_contact().await }
     });
-    context.tasks.spawn(stop().run_until_cancelled_owned(quorum));
-    context.tasks.spawn(stop().run_until_cancelled_owned(async move {
+    context.tasks.spawn_until(stop(), quorum);
+    context.tasks.spawn_until(stop(), async move {
         loop {
             progress.stalled_by(Cause::Disk).await;
             groups.isolate_until(progress.recovered_from(Cause::Disk)).await;
         }
-    }));
+    });
 }

@@ -1,6 +1,7 @@
 //! Chooses the voters of the catalog's Raft group, so that it survives the loss of a zone.
 
 use consensus::NodeId;
+use erased::SortErased as _;
 
 /// Maximum number of voters that promotions lead to.
 const MAX_VOTERS: usize = 5;
@@ -37,7 +38,7 @@ pub(super) fn choose(mut candidates: Vec<Candidate<'_>>, up: usize) -> Vec<NodeI
     // Each round moves the best candidate of the zone with the fewest voters to the next position.
     for next in 0..count {
         let (chosen, rest) = candidates.split_at_mut(next);
-        rest.sort_by_key(|candidate| {
+        rest.sort_erased_by_key(|candidate| {
             (in_zone(chosen, candidate.zone), candidate.rank, candidate.node)
         });
     }

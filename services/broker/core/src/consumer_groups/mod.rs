@@ -11,6 +11,7 @@ mod transactions;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use erased::boxed;
 use futures_util::future::BoxFuture;
 use kafka::ErrorCode;
 use kafka::group::{
@@ -62,6 +63,7 @@ impl ConsumerGroups {
     }
 
     /// Returns the partition that stores a group, if the internal topic exists.
+    #[boxed]
     pub async fn find(&self, group: &str) -> Result<Option<Arc<PartitionHandle>>, MessageError> {
         self.topic.find(group).await
     }
@@ -138,6 +140,7 @@ impl ConsumerGroups {
     }
 
     /// Returns the name and the protocol type of each group of one partition.
+    #[boxed]
     pub async fn list(
         &self,
         partition: &Arc<PartitionHandle>,
@@ -171,6 +174,7 @@ impl ConsumerGroups {
     }
 
     /// Returns the members of a group in the form that both types of groups share.
+    #[boxed]
     pub async fn describe(
         &self,
         partition: &Arc<PartitionHandle>,
@@ -213,6 +217,7 @@ impl ConsumerGroups {
     }
 
     /// Returns only the committed offsets of [`Self::fetch_offsets`].
+    #[boxed]
     pub async fn offsets(
         &self,
         partition: &Arc<PartitionHandle>,

@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use erased::join_all;
+use futures_util::future::BoxFuture;
 use messaging::consumers::{ConsumerSpec, Settlement};
 use messaging::ids::{Name, SessionId};
 use tokio::sync::oneshot;

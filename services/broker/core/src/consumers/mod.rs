@@ -32,6 +32,7 @@ use api::problem::Code;
 use chassis::budget::Budget;
 use chassis::problem::Problem;
 use consensus::{GroupId, NodeId};
+use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use messaging::consumers::{ConsumerSpec, LinkId, MAX_CONSUMERS};
 use messaging::ids::{Name, SessionId};
@@ -265,7 +266,7 @@ impl Shared {
         let mailbox = links.entry(queue.route.id).or_insert_with(|| {
             let mailbox = Arc::new(Mailbox::default());
             let link = link::Link::new(self.clone(), queue.clone(), mailbox.clone());
-            self.router.node.tasks.spawn(link.run());
+            self.router.node.tasks.spawn_erased(link.run());
             mailbox
         });
         mailbox.clone()

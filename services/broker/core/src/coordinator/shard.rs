@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
 use consensus::{GroupId, Term};
+use erased::SpawnErased as _;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
@@ -87,7 +88,7 @@ impl<C: Coordinator> Shards<C> {
             writes: FuturesOrdered::new(),
         };
         let node = ctx.node();
-        node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(shard.run(calls)));
+        node.tasks.spawn_until(node.stop.clone(), shard.run(calls));
         running.insert(ctx.group.id(), RunningShard { term, sender: sender.clone() });
         Ok(sender)
     }
@@ -130,7 +131,7 @@ impl<C: Coordinator> Shard<C> {
             let Some((last, _)) = located.last() else { break };
             from = last + 1;
             for message in
-                log::read_published(&self.ctx.group, &locations, |_| Selection::Take).await?
+                log::read_published(&self.ctx.group, &locations, &mut |_| Selection::Take).await?
             {
                 let key = message.record.envelope.key.unwrap_or_default();
                 self.coordinator.load(&key, &message.record.body)?;

@@ -8,22 +8,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::operation_span::OperationSpan;
+use erased::boxed;
 use futures_util::future::{BoxFuture, join, join_all};
 use messaging::ack::AckId;
 use messaging::ids::MessageId;
-use telemetry::trace::{MAX_LINKS, TraceContext, WithContext as _};
+use telemetry::trace::{MAX_LINKS, TraceContext};
 
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::encoding::message::creation_context;
 use crate::node::Node;
-use crate::route::{LinkLookup, Router};
+use crate::route::LinkLookup;
 use crate::storage::log::{self, Locations, MAX_RESPONSE_BYTES, Selection, count_fitting};
 use crate::storage::state_machine::QueueMachine;
-use crate::topics::read::ReadPage;
 use crate::trace::{DeliveryKey, Hop, MessageTracer};
 
 /// Maximum time to read the messages. After that the span has no links.
-const TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads messages of a queue. `None` if this broker has no replica of it.
 pub(crate) fn in_queue(node: &Arc<Node>, queue: &QueueHandle, ids: &[AckId]) -> Option<LinkLookup> {
@@ -54,11 +54,12 @@ pub(crate) fn in_partition(partition: &PartitionHandle, ids: &[AckId]) -> Option
             let chunk_offsets = chunk.to_vec();
             let locations =
                 group.local(move |machine| Locations::holding(machine, chunk_offsets)).await?;
-            let batch = log::read_batch(&group, &locations, |offset| match offset {
+            let mut select = |offset| match offset {
                 offset if chunk.contains(&offset) => Selection::Take,
                 offset if chunk.last().is_some_and(|last| offset < *last) => Selection::Skip,
                 _ => Selection::Stop,
-            });
+            };
+            let batch = log::read_batch(&group, &locations, &mut select);
             for message in batch.await?.messages {
                 bytes += message.record.body.len() as u64;
                 records.push(message.record);
@@ -89,18 +90,6 @@ pub(crate) fn previous_hop(
     })
 }
 
-/// Returns the hop in the message at `offset`, which any replica reads.
-pub(crate) async fn hop_at(
-    router: &Arc<Router>,
-    partition: &Arc<PartitionHandle>,
-    offset: u64,
-) -> Option<Hop> {
-    let read = router.run(partition, ReadPage { from: offset, max: 1 }).untraced();
-    let Ok(Ok(page)) = tokio::time::timeout(TIMEOUT, read).await else { return None };
-    let message = page.messages.first().filter(|message| message.offset == offset)?;
-    Hop::of(&message.record.envelope.attributes)
-}
-
 /// The distinct message IDs or offsets that get a link, in ascending order.
 fn message_ids(ids: &[AckId]) -> Vec<u64> {
     let mut ids: Vec<_> = ids.iter().take(MAX_LINKS).map(|id| id.message).collect();
@@ -114,22 +103,21 @@ pub(crate) fn alongside<F: Future>(
     lookups: Vec<LinkLookup>,
     settle: F,
 ) -> impl Future<Output = (Vec<TraceContext>, F::Output)> {
-    let contexts = async {
-        if lookups.is_empty() {
-            return Vec::new();
-        }
-        let found = Box::pin(tokio::time::timeout(TIMEOUT, join_all(lookups))).await;
-        // A lookup that has failed or timed out only costs its links.
-        let lookups = found.unwrap_or_default();
-        let records = lookups.into_iter().filter_map(Result::ok).flatten();
-        let mut contexts: Vec<_> =
-            records.filter_map(|record| creation_context(&record.envelope.attributes)).collect();
-        // The messages of a batch share one context.
-        contexts.dedup();
-        contexts
-    };
+    let found = async { if lookups.is_empty() { Vec::new() } else { contexts(lookups).await } };
     // The lookups are polled first, because a queue forgets a message once it is acknowledged.
-    join(contexts, settle)
+    join(found, settle)
+}
+
+#[boxed]
+async fn contexts(lookups: Vec<LinkLookup>) -> Vec<TraceContext> {
+    // A lookup that has failed or timed out only costs its links.
+    let lookups = tokio::time::timeout(TIMEOUT, join_all(lookups)).await.unwrap_or_default();
+    let records = lookups.into_iter().filter_map(Result::ok).flatten();
+    let mut contexts: Vec<_> =
+        records.filter_map(|record| creation_context(&record.envelope.attributes)).collect();
+    // The messages of a batch share one context.
+    contexts.dedup();
+    contexts
 }
 
 pub(crate) fn link(span: &mut OperationSpan, contexts: Vec<TraceContext>) {

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use api::broker::REPLY_QUEUE;
 use consensus::Term;
+use erased::InsertEach as _;
 use imbl::OrdMap;
 use messaging::capture::CaptureIndex;
 use messaging::catalog::{
@@ -111,7 +112,7 @@ impl BrokerView {
             let zone = entry.announced.zone.clone();
             Some((*node, Self { kafka, zone, is_up: entry.up }))
         });
-        views.collect()
+        views.insert_each()
     }
 }
 

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use consensus::GroupId;
+use erased::SpawnErased as _;
 use messaging::ids::Name;
 
 use super::Exchanges;
@@ -98,7 +99,7 @@ impl Exchanges {
             Entry::Occupied(mut entry) => return entry.get_mut().push_back(copy),
             Entry::Vacant(entry) => entry.insert_entry(VecDeque::from([copy])).key().clone(),
         };
-        self.node.tasks.spawn(self.clone().run_batcher(key));
+        self.node.tasks.spawn_erased(self.clone().run_batcher(key));
     }
 
     async fn run_batcher(self: Arc<Self>, key: BatcherKey) {

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use consensus::NodeId;
-use futures_util::future::join_all;
+use erased::{SpawnErased as _, join_all};
 use messaging::catalog::{CATALOG, Catalog};
 use serde::{Deserialize, Serialize};
 
@@ -94,7 +94,7 @@ impl Freshness {
         }
         if age >= LEASE / 2 && !self.0.is_renewing.swap(true, Ordering::AcqRel) {
             let freshness = self.clone();
-            self.node().tasks.spawn(async move {
+            self.node().tasks.spawn_erased(async move {
                 freshness.renew().await;
                 freshness.0.is_renewing.store(false, Ordering::Release);
             });

@@ -6,6 +6,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use messaging::frame::{Envelope, Record};
 use messaging::ids::Name;
@@ -69,7 +70,7 @@ impl Publisher {
             }
         }
         *backlog = Some(vec![ticket]);
-        shared.exchanges.node.tasks.spawn(shared.clone().route_backlog());
+        shared.exchanges.node.tasks.spawn_erased(shared.clone().route_backlog());
         confirmation
     }
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::problem::Code;
 use chassis::problem::Problem;
-use futures_util::future::{BoxFuture, join_all};
+use erased::join_all;
+use futures_util::future::BoxFuture;
 use messaging::ids::{Name, stable_hash};
 use messaging::routing::{Destination, RoutingError};
 

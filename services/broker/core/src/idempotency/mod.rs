@@ -18,6 +18,7 @@ mod target;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use erased::boxed;
 use futures_util::future::BoxFuture;
 use messaging::catalog::Catalog;
 use messaging::ids::RequestId;
@@ -173,6 +174,7 @@ impl Idempotency {
     }
 
     /// Returns the ID for a request that is one command, and that needs no record in the catalog.
+    #[boxed]
     pub async fn command_id(
         &self,
         request: Option<KeyedRequest>,

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join, join_all};
+use erased::join_all;
+use futures_util::future::{BoxFuture, join};
 use serde::{Deserialize, Serialize};
 
 use super::{PublishKey, compares_whole_requests};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::future::join_all;
+use erased::join_all;
 
 use super::backpressure::{Allowance, ExpiredPauses};
 use super::subscription::Subscriber;

@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use chassis::Context;
 use chassis::budget::{Budget, Charge};
 use consensus::NodeId;
+use erased::SpawnErased as _;
 use messaging::live::InboxRule;
 use telemetry::metrics::Registry;
 
@@ -55,7 +56,7 @@ impl Hub {
         if has_tokens {
             let expiring = hub.clone();
             let expire = async move { expiring.reply_grants.expire().await };
-            context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(expire));
+            context.tasks.spawn_until(context.stop.clone(), expire);
         }
         hub
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chassis::jobs::Job;
 use chassis::operation_span::OperationSpan;
 use consensus::GroupId;
-use futures_util::future::join_all;
+use erased::{SpawnErased as _, join_all};
 use messaging::ids::Name;
 use messaging::queue::CyclicSend;
 use telemetry::trace::WithContext as _;
@@ -64,7 +64,7 @@ impl MoverHandle {
             reviewed_at: now,
             finished_since: None,
         };
-        exchanges.node.tasks.spawn(async move {
+        exchanges.node.tasks.spawn_erased(async move {
             mover.stop.clone().run_until_cancelled(Box::pin(mover.run())).await;
             mover.source.close().await;
         });
@@ -336,7 +336,7 @@ impl Mover {
             })
         };
         let all = join_all(stores.into_iter().map(execute));
-        self.exchanges.node.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
+        self.exchanges.node.tasks.spawn_until(self.stop.clone(), async move {
             let all = match spans.last() {
                 Some(span) => span.instrument(all),
                 None => all.with_current_context(),
@@ -348,7 +348,7 @@ impl Mover {
                     None => span.succeed(),
                 }
             }
-        }));
+        });
     }
 
     async fn end_store(&mut self, StoreResult { group, ids, progress }: StoreResult) {

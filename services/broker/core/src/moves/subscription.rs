@@ -83,11 +83,12 @@ impl LedSubscription {
             (redriven, Locations::holding(machine, located))
         };
         let (redriven, locations) = group.local(locate).await?;
-        let batch = log::read_batch(group, &locations, |offset| match ids.binary_search(&offset) {
+        let mut select = |offset| match ids.binary_search(&offset) {
             Ok(_) => Selection::Take,
             Err(position) if position == ids.len() => Selection::Stop,
             Err(_) => Selection::Skip,
-        });
+        };
+        let batch = log::read_batch(group, &locations, &mut select);
         let batch = batch.await?.with_redriven(group, &redriven).await?;
         Ok(ReadMessages { unread_from: batch.truncated_at(), messages: batch.messages, redriven })
     }

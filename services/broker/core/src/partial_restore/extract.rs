@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use archive::extract::{BATCH_BYTES, BATCH_LEN, Consumer, ExtractWriter, Item};
 use chassis::clock_file::Skew;
+use erased::boxed;
 use kafka::transaction::{Change, Filter};
 use messaging::config::Start;
 use messaging::frame::Record;
@@ -97,6 +98,7 @@ impl<'a, M: Serialize> Batcher<'a, M> {
 }
 
 /// Writes all messages of a queue in the order of their sends, whatever their delivery state.
+#[boxed]
 pub async fn queue(
     broker: &Broker,
     queue: &QueueHandle,
@@ -140,6 +142,7 @@ pub async fn queue(
 }
 
 /// Writes the committed messages of a topic, and the positions of its consumers.
+#[boxed]
 pub async fn topic(
     broker: &Broker,
     topic: &TopicHandle,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api::broker::CORRELATION_ID;
 use archive::extract::{BATCH_LEN, MessageImportResponse};
+use erased::boxed;
 use messaging::config::Start;
 use messaging::frame::{self, Record, Records};
 use messaging::ids::{Name, stable_hash};
@@ -45,6 +46,7 @@ impl QueueBatch {
 }
 
 /// Returns the offset of a partition's first message, or that of its next one if it is empty.
+#[boxed]
 pub async fn first_offset(
     broker: &Broker,
     topic: &Name,
@@ -66,6 +68,7 @@ pub async fn first_offset(
 }
 
 /// Appends a batch to a partition, whatever the keys of its messages are.
+#[boxed]
 pub async fn into_topic(
     broker: &Broker,
     topic: &Name,
@@ -83,6 +86,7 @@ pub async fn into_topic(
 }
 
 /// Sends a batch to a queue.
+#[boxed]
 pub async fn into_queue(
     broker: &Broker,
     queue: &Name,

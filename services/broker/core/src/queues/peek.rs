@@ -1,5 +1,6 @@
 //! Peek: reads the next messages of a queue without leasing them.
 
+use erased::boxed;
 use messaging::frame::Record;
 use messaging::ids::{MessageId, Name};
 use messaging::queue::QueuedMessage;
@@ -23,6 +24,7 @@ pub struct StoredMessage {
 
 impl Queues {
     /// Returns the next messages of a queue in delivery order, or those that follow `after`.
+    #[boxed]
     pub async fn peek(
         &self,
         queue: &Name,

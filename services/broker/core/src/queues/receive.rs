@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use erased::boxed;
 use messaging::ack::AckId;
 use messaging::dispatch::NotLeading;
 use messaging::frame::Record;
@@ -45,6 +46,7 @@ impl Job {
 
 impl Queues {
     /// Leases up to `max` messages. Returns none if the wait limit passes first.
+    #[boxed]
     pub async fn receive(
         &self,
         queue: &Name,

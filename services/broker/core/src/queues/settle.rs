@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use erased::boxed;
 use messaging::ack::AckId;
 use messaging::dispatch::{NotLeading, Verdict};
 use messaging::ids::{MessageId, Name};
@@ -25,6 +26,7 @@ use crate::trace::{self, Destination};
 impl Queues {
     /// Acks, nacks or extends deliveries of a queue. Returns one outcome per id, in order. `None`
     /// stands for a text that is not an ack id.
+    #[boxed]
     pub async fn settle_jobs(
         &self,
         queue: &Name,

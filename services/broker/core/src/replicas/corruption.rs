@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::GroupId;
+use erased::SpawnErased as _;
 use messaging::catalog::{CatalogCommand, Placement};
 use raft_node::Failure;
 use tokio_util::sync::CancellationToken;
@@ -45,7 +46,7 @@ pub(crate) fn report_corrupt<M: Send + 'static>(node: &Arc<Node>, route: &Arc<Gr
         let report = || report_corrupt_once(&reporter, route.id, route.placement());
         repeat_while_corrupt(&route, report).await;
     };
-    node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(reporting));
+    node.tasks.spawn_until(node.stop.clone(), reporting);
 }
 
 /// Calls `report` until it returns false or the replica is removed. The placement of a deleted

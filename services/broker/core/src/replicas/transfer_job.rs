@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use chassis::jobs::Job;
+use erased::SpawnErased as _;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -31,7 +32,7 @@ impl TransferJob {
         let tasks = &ctx.node().tasks;
         let ctx = ctx.clone();
         let woken = Arc::clone(&wakeup);
-        let task = tasks.spawn(async move {
+        let task = tasks.spawn_erased(async move {
             loop {
                 let running = Box::pin(pass(ctx.clone(), job.clone()));
                 let next = job.run(running).await;

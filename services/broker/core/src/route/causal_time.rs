@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use erased::join_all;
 use http::HeaderMap;
 use messaging::catalog::CATALOG;
 use serde::Serialize;

@@ -23,6 +23,8 @@
 //! **Invariant:** an operation is retried only if it was certainly not applied, or if it is
 //! idempotent.
 
+mod attempt;
+pub(crate) mod boxed_op;
 pub(crate) mod causal_time;
 mod op;
 mod peer;
@@ -37,12 +39,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{GroupId, NodeId};
+use futures_util::FutureExt as _;
 use messaging::catalog::Placement;
 use raft_node::StateMachine;
 
-use crate::directory::{GroupRoute, RouteTarget};
+use crate::directory::GroupRoute;
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
+use attempt::Attempts;
+use boxed_op::{BoxedOp, OpState, Routed, erase};
+use peer::CallOptions;
 use served_by::{Recorder, RequestScope};
 
 pub(crate) use op::{GroupHandle, LinkLookup, Op, OpContext, OpKind, RunsOn};
@@ -53,10 +59,6 @@ pub(crate) use propose::{
 
 /// Maximum time to find a broker that can execute an operation.
 pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay between the rounds of [`Router::run_until_available`].
-const UNAVAILABLE_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Lag at which a follower abandons the reads that it has started. It starts none while it lags.
-const MAX_READ_LAG: Duration = Duration::from_millis(100);
 /// The ways to continue with a lost group.
 pub(crate) const LOST_GROUP_REMEDY: &str = "to continue without the messages, delete the topic or \
     queue, or send POST /v1/cluster/recover with {\"recreate_empty\":true}";
@@ -72,166 +74,91 @@ pub(crate) struct Router {
 impl Router {
     /// Executes an operation on the replica that [`Op::RUNS_ON`] requires. Retries for up to
     /// [`ROUTE_TIMEOUT`] while the operation was certainly not applied.
-    pub(crate) fn run<O: Op>(
-        self: &Arc<Self>,
-        on: &Arc<O::On>,
+    pub(crate) fn run<'a, O: Op>(
+        self: &'a Arc<Self>,
+        on: &'a Arc<O::On>,
         op: O,
-    ) -> impl Future<Output = Result<O::Reply, MessageError>> {
+    ) -> Routed<'a, O::Reply> {
         self.run_with(on, op, (), RequestScope)
     }
 
     /// Like [`Self::run`], with the feature state that the operation needs if it runs on this broker.
-    pub(crate) async fn run_with<S: Clone, O: Op<S>>(
-        self: &Arc<Self>,
-        on: &Arc<O::On>,
+    pub(crate) fn run_with<'a, S: OpState, O: Op<S>>(
+        self: &'a Arc<Self>,
+        on: &'a Arc<O::On>,
         op: O,
         state: S,
-        mut recorder: impl Recorder,
-    ) -> Result<O::Reply, MessageError> {
-        let until = self.node.clock.now() + ROUTE_TIMEOUT;
-        let route = on.route();
-        let mut attempt = 0;
-        loop {
-            match self.try_once(on, &op, state.clone(), attempt, &mut recorder).await {
-                Err(error) if error.is_retryable() && route.deleted.is_cancelled() => {
-                    return Err(on.not_found());
-                }
-                Err(error) if error.is_retryable() => {
-                    if self.node.clock.now() >= until || self.node.stop.is_cancelled() {
-                        return Err(error.in_group(|| route.title()));
-                    }
-                    attempt += 1;
-                    Box::pin(route.wait_for_leader_change()).await;
-                }
-                outcome => return outcome.map_err(|error| error.in_group(|| route.title())),
-            }
-        }
+        recorder: impl Recorder + 'a,
+    ) -> Routed<'a, O::Reply> {
+        Routed::new(self.attempts(on, erase(op, state), Box::new(recorder)).until_timeout())
     }
 
     /// Like [`Self::run_with`], but fails instead of forwarding the operation if this broker does not
     /// lead. It only waits while this broker is elected and not ready yet.
-    pub(crate) async fn run_as_leader<S, O: Op<S>>(
-        self: &Arc<Self>,
-        on: &Arc<O::On>,
+    pub(crate) fn run_as_leader<'a, S: OpState, O: Op<S>>(
+        self: &'a Arc<Self>,
+        on: &'a Arc<O::On>,
         op: O,
         state: S,
-    ) -> Result<O::Reply, MessageError> {
-        let until = self.node.clock.now() + ROUTE_TIMEOUT;
-        let route = on.route();
-        loop {
-            if let RouteTarget::Leader { group, led } = route.resolve()? {
-                if O::RUNS_ON == RunsOn::CaughtUpLeader {
-                    group.catch_up_with_followers().await?;
-                }
-                return op.run(OpContext::new(self, on, group, Some(led), state)).await;
-            }
-            let hint = route.leader(self.node.id());
-            let has_time = self.node.clock.now() < until && !self.node.stop.is_cancelled();
-            if hint != Some(self.node.id()) || !has_time {
-                return Err(LogError::NoLeader { hint }.into());
-            }
-            Box::pin(route.wait_for_leader_change()).await;
-        }
+    ) -> Routed<'a, O::Reply> {
+        Routed::new(self.attempts(on, erase(op, state), Box::new(RequestScope)).on_local_leader())
     }
 
     /// Like [`Self::run`], for live readers: retries until a replica is available, the group is
     /// deleted or this broker stops.
-    pub(crate) async fn run_until_available<O: Op>(
-        self: &Arc<Self>,
-        on: &Arc<O::On>,
+    pub(crate) fn run_until_available<'a, O: Op>(
+        self: &'a Arc<Self>,
+        on: &'a Arc<O::On>,
         op: O,
-    ) -> Result<O::Reply, MessageError> {
-        loop {
-            let outcome = self.run(on, op.clone()).await;
-            let is_over = on.route().deleted.is_cancelled() || self.node.stop.is_cancelled();
-            match outcome {
-                Err(error) if error.is_retryable() && !is_over => {
-                    tracing::debug!(%error, "no replica is available; retrying");
-                    Box::pin(tokio::time::sleep(UNAVAILABLE_RETRY_DELAY)).await;
-                }
-                outcome => return outcome,
-            }
-        }
+    ) -> Routed<'a, O::Reply> {
+        Routed::new(self.attempts(on, erase(op, ()), Box::new(RequestScope)).until_available())
     }
 
     /// Like [`Self::run`], but makes only one attempt per replica, or one on the local replica.
-    pub(crate) async fn try_replicas<O: Op>(
-        self: &Arc<Self>,
-        on: &Arc<O::On>,
+    pub(crate) fn try_replicas<'a, O: Op>(
+        self: &'a Arc<Self>,
+        on: &'a Arc<O::On>,
         op: &O,
-        mut recorder: impl Recorder,
-    ) -> Result<O::Reply, MessageError> {
-        let route = on.route();
-        let is_remote = || matches!(route.resolve(), Ok(RouteTarget::Remote));
-        let mut attempt = 0;
-        loop {
-            let outcome = self.try_once(on, op, (), attempt, &mut recorder).await;
-            attempt += 1;
-            match outcome {
-                Err(error)
-                    if error.is_retryable()
-                        && is_remote()
-                        && attempt < route.candidates().len() => {}
-                outcome => return outcome.map_err(|error| error.in_group(|| route.title())),
-            }
-        }
+        recorder: impl Recorder + 'a,
+    ) -> Routed<'a, O::Reply> {
+        let op = erase(op.clone(), ());
+        Routed::new(self.attempts(on, op, Box::new(recorder)).once_per_replica())
     }
 
     /// Makes one attempt to execute an operation. `attempt` counts the earlier attempts.
-    pub(crate) async fn try_once<S, O: Op<S>>(
-        self: &Arc<Self>,
-        on: &Arc<O::On>,
+    pub(crate) fn try_once<'a, S: OpState, O: Op<S>>(
+        self: &'a Arc<Self>,
+        on: &'a Arc<O::On>,
         op: &O,
         state: S,
         attempt: usize,
-        mut recorder: impl Recorder,
-    ) -> Result<O::Reply, MessageError> {
-        let route = on.route();
-        let me = self.node.id();
-        let to = match route.resolve()? {
-            RouteTarget::Leader { group, led } => {
-                recorder.record(&self.node.name);
-                return run_here(op.clone(), OpContext::new(self, on, group, Some(led), state))
-                    .await;
-            }
-            RouteTarget::Follower { group, .. } if O::RUNS_ON == RunsOn::AnyReplica => {
-                let ctx = OpContext::new(self, on, group, None, state);
-                let outcome = run_on_follower(op.clone(), ctx).await;
-                // After a retryable error, another broker may serve the request.
-                if !outcome.as_ref().is_err_and(MessageError::is_retryable) {
-                    recorder.record(&self.node.name);
-                }
-                return outcome;
-            }
-            RouteTarget::Follower { leader: Some(leader), .. } if leader != me => leader,
-            RouteTarget::Follower { .. } => return Err(LogError::NoLeader { hint: None }.into()),
-            RouteTarget::Remote => {
-                self.check_not_lost(&route.placement())?;
-                let mut others = route.candidates();
-                // Unresponsive brokers are tried last.
-                others.sort_by_key(|node| self.peers.is_unresponsive(*node));
-                *others.get(attempt % others.len().max(1)).ok_or(LogError::NoLocalReplica)?
-            }
-        };
-        // Boxed, so that the future of a local operation stays small.
-        let outcome =
-            Box::pin(self.peers.call::<S, O>(&self.node, to, route.id, op, recorder)).await;
-        match &outcome {
-            Ok(_) => route.set_leader_hint(Some(to)),
-            Err(MessageError::Log(LogError::NoLeader { hint }, _)) => route.set_leader_hint(*hint),
-            Err(_) => (),
-        }
-        outcome
+        recorder: impl Recorder + 'a,
+    ) -> Routed<'a, O::Reply> {
+        let op = erase(op.clone(), state);
+        Routed::new(self.attempts(on, op, Box::new(recorder)).once(attempt))
+    }
+
+    fn attempts<'a, H: GroupHandle>(
+        self: &'a Arc<Self>,
+        on: &'a Arc<H>,
+        op: BoxedOp<H>,
+        recorder: Box<dyn Recorder + 'a>,
+    ) -> Attempts<'a, H> {
+        Attempts { router: self, on, op, recorder }
     }
 
     /// Sends a request to one specific broker, without retries.
-    pub(crate) async fn call<C: PeerRequest>(
+    pub(crate) fn call<C: PeerRequest>(
         &self,
         to: NodeId,
         group: GroupId,
         request: &C,
-    ) -> Result<C::Reply, MessageError> {
-        self.peers.call(&self.node, to, group, request, RequestScope).await
+    ) -> impl Future<Output = Result<C::Reply, MessageError>> + use<'_, C> {
+        let options =
+            CallOptions { kind: C::KIND, is_idempotent: C::IDEMPOTENT, wait_ms: request.wait_ms() };
+        let body = wire::encode(&self.peers.header(&self.node, to, group, C::KIND), request);
+        let reply = self.peers.call(&self.node, to, options, body, Box::new(RequestScope));
+        reply.map(|body| wire::decode_outcome(&body?))
     }
 
     /// Returns the name of a broker, or its id if the catalog does not list it yet.
@@ -264,41 +191,5 @@ impl Router {
         }
         let reason = format!("all replicas were on brokers that are lost; {LOST_GROUP_REMEDY}");
         Err(LogError::Corrupt { reason })
-    }
-}
-
-/// Executes an operation on the local replica. A long poll ends early if the replica is removed.
-async fn run_here<S, O: Op<S>>(op: O, ctx: OpContext<O::On, S>) -> Result<O::Reply, MessageError> {
-    if O::RUNS_ON == RunsOn::CaughtUpLeader {
-        ctx.group.catch_up_with_followers().await?;
-    }
-    if !<O as Op<S>>::IDEMPOTENT || Op::wait_ms(&op) == 0 {
-        return op.run(ctx).await;
-    }
-    let handle = ctx.handle.clone();
-    tokio::select! {
-        outcome = op.run(ctx) => outcome,
-        () = handle.route().replica_removed() => Err(LogError::NoLocalReplica.into()),
-    }
-}
-
-/// Like [`run_here`]. An idempotent operation fails with a retryable error if the replica starts to
-/// lag, as it does when it hears from its leader after an outage.
-async fn run_on_follower<S, O: Op<S>>(
-    op: O,
-    ctx: OpContext<O::On, S>,
-) -> Result<O::Reply, MessageError> {
-    if !<O as Op<S>>::IDEMPOTENT {
-        return op.run(ctx).await;
-    }
-    let group = ctx.group.clone();
-    // Boxed, so that the future of an operation on the leader stays small.
-    tokio::select! {
-        biased;
-        outcome = Box::pin(run_here(op, ctx)) => outcome,
-        () = Box::pin(group.lagged_for(MAX_READ_LAG)) => {
-            let hint = group.leadership().borrow().leader;
-            Err(LogError::NoLeader { hint }.into())
-        }
     }
 }

@@ -181,7 +181,7 @@ pub(crate) trait Op<S = ()>:
     /// that are redelivered anyway. It is then retried even if its reply was lost.
     const IDEMPOTENT: bool = false;
     type On: GroupHandle;
-    type Reply: Serialize + DeserializeOwned + Send;
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
 
     fn run(
         self,
@@ -212,6 +212,13 @@ pub(crate) struct OpContext<H: GroupHandle, S = ()> {
 impl<H: GroupHandle> Clone for OpContext<H> {
     fn clone(&self) -> Self {
         Self::new(&self.router, &self.handle, self.group.clone(), self.led, ())
+    }
+}
+
+impl<H: GroupHandle> OpContext<H> {
+    pub(super) fn with_state<S>(self, state: S) -> OpContext<H, S> {
+        let Self { router, handle, group, led, state: () } = self;
+        OpContext { router, handle, group, led, state }
     }
 }
 

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::http::Client;
 use client::{Outcome, TlsConfig, Url};
 use consensus::{GroupId, NodeId};
+use futures_util::future::BoxFuture;
 use http::Method;
 use resilience::retry::Repeat;
 use serde::Serialize;
@@ -41,6 +43,21 @@ impl<S, O: Op<S>> PeerRequest<S> for O {
 
     fn wait_ms(&self) -> u64 {
         Op::wait_ms(self)
+    }
+}
+
+/// The properties of a request that determine how it is sent. They mean the same as in [`Op`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallOptions {
+    pub(crate) kind: OpKind,
+    pub(crate) is_idempotent: bool,
+    pub(crate) wait_ms: u64,
+}
+
+impl CallOptions {
+    /// Returns true if the request waits for a change, and can be abandoned at any time.
+    pub(super) fn is_long_poll(self) -> bool {
+        self.is_idempotent && self.wait_ms > 0
     }
 }
 
@@ -142,41 +159,55 @@ impl Peers {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
     }
 
-    /// Sends one request to the broker `to`, and records that broker if it responds.
-    pub(super) async fn call<S, O: PeerRequest<S>>(
+    /// Reorders brokers so that those that failed their last liveness probe come last.
+    pub(super) fn move_unresponsive_last(&self, nodes: &mut Vec<NodeId>) {
+        let unresponsive: Vec<_> =
+            nodes.extract_if(.., |node| self.is_unresponsive(*node)).collect();
+        nodes.extend(unresponsive);
+    }
+
+    pub(super) fn header(&self, node: &Node, to: NodeId, group: GroupId, kind: OpKind) -> Header {
+        Header { version: wire::VERSION, cluster: self.cluster, from: node.id(), to, kind, group }
+    }
+
+    /// Sends one encoded request to the broker `to`, and records that broker if it responds.
+    pub(super) fn call<'a>(
+        &'a self,
+        node: &'a Node,
+        to: NodeId,
+        options: CallOptions,
+        body: Vec<u8>,
+        recorder: Box<dyn Recorder + 'a>,
+    ) -> BoxFuture<'a, Result<Bytes, MessageError>> {
+        Box::pin(self.send(node, to, options, body, recorder))
+    }
+
+    async fn send(
         &self,
         node: &Node,
         to: NodeId,
-        group: GroupId,
-        op: &O,
-        mut recorder: impl Recorder,
-    ) -> Result<O::Reply, MessageError> {
+        options: CallOptions,
+        body: Vec<u8>,
+        mut recorder: Box<dyn Recorder + '_>,
+    ) -> Result<Bytes, MessageError> {
         let Some(peer) = self.get(to) else {
             let reason = "the address of its broker is not known yet".to_owned();
             return Err(LogError::Unreachable { reason }.into());
         };
-        let header = Header {
-            version: wire::VERSION,
-            cluster: self.cluster,
-            from: node.id(),
-            to,
-            kind: O::KIND,
-            group,
-        };
         let call = peer.client.call(Method::POST, wire::PATH);
         let call = call
-            .body(wire::MEDIA_TYPE, wire::encode(&header, op))
+            .body(wire::MEDIA_TYPE, body)
             .header(api::headers::FORWARDED_BY, &node.name)
-            .timeout(CALL_TIMEOUT + Duration::from_millis(op.wait_ms()))
+            .timeout(CALL_TIMEOUT + Duration::from_millis(options.wait_ms))
             .repeat(Repeat::Unsafe);
-        let call = if op.wait_ms() == 0 { call } else { call.long_poll() };
+        let call = if options.wait_ms == 0 { call } else { call.long_poll() };
         let call = match causal_time::header_value(&node.time) {
             Some(time) => call.header(causal_time::HEADER, &time),
             None => call,
         };
         let unresponsive =
             || LogError::Unreachable { reason: format!("{} does not respond", peer.name) };
-        let sent = if O::IDEMPOTENT {
+        let sent = if options.is_idempotent {
             tokio::select! {
                 sent = call.send() => sent,
                 () = peer.probe.unresponsive() => return Err(unresponsive().into()),
@@ -188,10 +219,9 @@ impl Peers {
             Ok(reply) => {
                 causal_time::receive(&node.time, &reply.headers);
                 recorder.record(&peer.name);
-                let decoded = wire::decode::<Result<O::Reply, MessageError>>(&reply.body);
-                decoded.unwrap_or_else(|| Err(LogError::Indeterminate.into()))
+                Ok(reply.body)
             }
-            Err(error) if error.outcome == Outcome::NotDone || O::IDEMPOTENT => {
+            Err(error) if error.outcome == Outcome::NotDone || options.is_idempotent => {
                 let reason = format!("{}: {error}", peer.name);
                 Err(LogError::Unreachable { reason }.into())
             }

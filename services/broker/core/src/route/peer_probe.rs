@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use client::http::Client;
 use client::{TlsConfig, Url};
+use erased::join_all;
 use http::Method;
 use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
@@ -160,7 +161,7 @@ pub(crate) async fn run(router: Arc<Router>) {
             let probes = router.peers.probes(router.node.id());
             let due = probes.iter().filter(|(_, probe)| is_full_round || probe.is_watched());
             let requests = due.map(|(_, probe)| probe.send(&router.node.time, timeout));
-            futures_util::future::join_all(requests).await;
+            join_all(requests).await;
             let others: Vec<_> = probes.iter().filter_map(|(_, probe)| *probe.clocks()).collect();
             router.node.time.synchronize(&others);
             tokio::time::sleep(timeout / 2).await;

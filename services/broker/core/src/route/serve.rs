@@ -7,10 +7,12 @@ use consensus::GroupId;
 use raft_node::Leadership;
 use tokio::sync::watch;
 
+use super::attempt::{run_here, run_on_follower};
+use super::boxed_op::{BoxedOp, Outcome};
 use super::wire::{self, Header};
-use super::{GroupHandle as _, Op, OpContext, Router, RunsOn, run_here, run_on_follower};
+use super::{GroupHandle, OpContext, Router, RunsOn};
 use crate::directory::RouteTarget;
-use crate::error::{LogError, MessageError};
+use crate::error::LogError;
 
 /// Number of election timeouts without a leader after which a replica counts as partitioned.
 const LEADERLESS_ELECTIONS: u32 = 3;
@@ -36,38 +38,37 @@ impl Router {
     }
 
     /// Executes a peer's operation on the local replica, or rejects it. It is never forwarded.
-    pub(crate) async fn serve<S, O: Op<S>>(
+    pub(crate) async fn serve<H: GroupHandle>(
         self: &Arc<Self>,
         group: GroupId,
-        op: O,
-        state: S,
-    ) -> Result<O::Reply, MessageError> {
-        let handle = O::On::find(&self.node.directory(), group).ok_or(LogError::NoLocalReplica)?;
+        op: BoxedOp<H>,
+    ) -> Outcome {
+        let runs_on = op.runs_on();
+        let options = op.options();
+        let handle = H::find(&self.node.directory(), group).ok_or(LogError::NoLocalReplica)?;
         let (group, led) = match handle.route().resolve()? {
             RouteTarget::Leader { group, led } => (group, Some(led)),
-            _ if O::RUNS_ON == RunsOn::AddressedReplica => {
+            _ if runs_on == RunsOn::AddressedReplica => {
                 (handle.route().group().ok_or(LogError::NoLocalReplica)?, None)
             }
             // Waiting for a leader would use up the time in which the caller can try another broker.
             RouteTarget::Follower { leader: None, .. }
                 if self.node.progress.is_stalled_by(Cause::Disk)
-                    || !O::IDEMPOTENT && self.node.progress.is_stalled_by(Cause::Quorum) =>
+                    || !options.is_idempotent
+                        && self.node.progress.is_stalled_by(Cause::Quorum) =>
             {
                 return Err(LogError::NoLeader { hint: None }.into());
             }
-            RouteTarget::Follower { group, .. } if O::RUNS_ON == RunsOn::AnyReplica => {
-                (group, None)
-            }
+            RouteTarget::Follower { group, .. } if runs_on == RunsOn::AnyReplica => (group, None),
             RouteTarget::Follower { leader, .. } => {
                 let hint = leader.filter(|leader| *leader != self.node.id());
                 return Err(LogError::NoLeader { hint }.into());
             }
             RouteTarget::Remote => return Err(LogError::NoLocalReplica.into()),
         };
-        let ctx = OpContext::new(self, &handle, group.clone(), led, state);
-        let is_long_poll = O::IDEMPOTENT && op.wait_ms() > 0;
+        let ctx = OpContext::new(self, &handle, group.clone(), led, ());
         let running = async {
-            if led.is_none() && O::RUNS_ON == RunsOn::AnyReplica {
+            if led.is_none() && runs_on == RunsOn::AnyReplica {
                 run_on_follower(op, ctx).await
             } else {
                 run_here(op, ctx).await
@@ -77,7 +78,7 @@ impl Router {
             biased;
             outcome = running => outcome,
             // A partitioned replica receives no new messages, so the caller should poll another.
-            () = self.leader_lost(group.leadership()), if is_long_poll => {
+            () = self.leader_lost(group.leadership()), if options.is_long_poll() => {
                 Err(LogError::NoLocalReplica.into())
             }
         }

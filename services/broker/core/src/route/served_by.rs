@@ -12,11 +12,11 @@ tokio::task_local! {
 }
 
 /// Receives the name of each broker that executes an operation.
-pub(crate) trait Recorder {
+pub(crate) trait Recorder: Send {
     fn record(&mut self, broker: &Arc<str>);
 }
 
-impl<R: Recorder> Recorder for &mut R {
+impl<R: Recorder + ?Sized> Recorder for &mut R {
     fn record(&mut self, broker: &Arc<str>) {
         R::record(self, broker);
     }

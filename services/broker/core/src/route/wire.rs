@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::OpKind;
+use crate::error::{LogError, MessageError};
 
 /// The path of the peer RPC on the peer listener.
 pub(crate) const PATH: &str = "/peer/v1/broker";
@@ -51,6 +52,11 @@ pub(crate) fn encode_reply(reply: &impl Serialize) -> Vec<u8> {
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes).ok()
+}
+
+/// Decodes a peer's reply. If it is unreadable, the peer may still have executed the request.
+pub(super) fn decode_outcome<R: DeserializeOwned>(body: &[u8]) -> Result<R, MessageError> {
+    decode(body).unwrap_or_else(|| Err(LogError::Indeterminate.into()))
 }
 
 /// Decodes the last field of a request or reply, which older releases omit and ignore.

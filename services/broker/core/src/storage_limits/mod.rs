@@ -20,6 +20,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api::broker::{ALL_NAMES, StorageLimitView};
+use erased::boxed;
 use futures_util::{StreamExt as _, stream};
 use messaging::catalog::{Changed, StorageLimitCommand};
 use messaging::frame::Records;
@@ -245,6 +246,7 @@ impl StorageLimiter {
     }
 
     /// Returns a limit with its current usage.
+    #[boxed]
     pub async fn view(&self, prefix: &str, limit: u64) -> StorageLimitView {
         let meter = self.meter(prefix);
         let mut sizes = meter.sizes.lock().await;
@@ -253,6 +255,7 @@ impl StorageLimiter {
     }
 
     /// Returns these limits with their current usage, in the same order.
+    #[boxed]
     pub async fn views(&self, limits: Vec<(&str, u64)>) -> Vec<StorageLimitView> {
         let mut views = Vec::new();
         for (prefix, limit) in limits {
@@ -262,12 +265,14 @@ impl StorageLimiter {
     }
 
     /// Returns the size of the streams that never expire and are under no limit.
+    #[boxed]
     pub async fn unlimited_stream_bytes(&self) -> u64 {
         let sizes = usage::measure(&self.router, Scope::UnlimitedStreams, &GroupSizes::new()).await;
         sizes.values().sum()
     }
 
     /// Commits a change of the limits, and waits until this broker enforces it.
+    #[boxed]
     pub async fn change(&self, command: &StorageLimitCommand) -> Result<Changed, AdminError> {
         let node = &self.router.node;
         node.require_version(StorageLimitCommand::VERSION).await?;

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use consensus::{GroupId, NodeId};
-use futures_util::future::join_all;
+use erased::{boxed, join_all};
 use messaging::catalog::{CATALOG, MAX_REPLICAS};
 use messaging::ids::Name;
 use messaging::stream::{Lifetime, Streams};
@@ -175,6 +175,7 @@ async fn await_leader<M: StateMachine>(route: &GroupRoute<M>) {
 
 /// Returns the size of each group in `scope`. A group of which no replica responds keeps its size
 /// in `previous`, so that an outage neither lifts a limit nor blocks the other groups.
+#[boxed]
 pub(super) async fn measure(router: &Router, scope: Scope, previous: &GroupSizes) -> GroupSizes {
     let directory = router.node.directory();
     let query = UsageQuery { groups: scope.groups(&directory), scope };

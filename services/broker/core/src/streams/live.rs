@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use erased::boxed;
 use messaging::stream::{Lifetime, StreamConfig, StreamPath, StreamRejection};
 use telemetry::trace::WithContext as _;
 use tokio::sync::OwnedSemaphorePermit;
@@ -61,6 +62,7 @@ impl LiveReader {
     }
 
     /// Reads the range after the current view.
+    #[boxed]
     pub async fn read_next(&mut self) -> Result<(), MessageError> {
         let start = Start::At(self.view.next);
         let (_, view) = self.streams.peek_stream(&self.path, start).await?;
@@ -73,6 +75,7 @@ impl LiveReader {
     }
 
     /// Waits for new data until `until`, or until this broker drains.
+    #[boxed]
     pub async fn wait(&mut self, until: Instant) -> Result<WaitOutcome, MessageError> {
         let config = self.view.config.clone();
         while self.view.appends.is_empty() && !self.view.is_end() {

@@ -20,6 +20,7 @@ mod recreate;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use erased::boxed;
 use messaging::catalog::CatalogCommand;
 use messaging::ids::{RequestId, stable_hash};
 use messaging::stream::{Lifetime, StreamCommand, StreamDone, StreamPath, StreamRejection};
@@ -107,6 +108,7 @@ impl Streams {
     }
 
     /// Creates a stream with its initial content, unless it exists.
+    #[boxed]
     pub async fn create_stream(
         &self,
         command: StreamCommand,
@@ -140,6 +142,7 @@ impl Streams {
     }
 
     /// Appends to a stream, closes or deletes it.
+    #[boxed]
     pub async fn change_stream(
         &self,
         path: &StreamPath,

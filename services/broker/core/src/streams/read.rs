@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chassis::budget::Charge;
 use consensus::Index;
+use erased::boxed;
 use messaging::frame::{self, Decoded};
 use messaging::stream::{
     Lifetime, Piece, Position, Stream, StreamCommand, StreamConfig, StreamId, StreamPath,
@@ -69,6 +70,7 @@ impl StreamView {
 
 impl Streams {
     /// Reads a stream without resetting its idle TTL.
+    #[boxed]
     pub async fn peek_stream(
         &self,
         path: &StreamPath,
@@ -80,6 +82,7 @@ impl Streams {
     }
 
     /// Reads a stream and resets its idle TTL.
+    #[boxed]
     pub async fn read_stream(
         &self,
         path: &StreamPath,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use erased::boxed;
 use messaging::ack::AckId;
 use messaging::dispatch::{LeasedMessage, NotLeading, PerGroup};
 use messaging::frame::Record;
@@ -52,6 +53,7 @@ pub struct PulledMessage {
 
 impl Subscriptions {
     /// Leases up to `max` messages. Returns none if the wait limit passes first.
+    #[boxed]
     pub async fn pull(
         &self,
         topic: &Name,
@@ -342,11 +344,12 @@ impl PartitionSource<'_> {
         offsets.sort_unstable();
         let last = *offsets.last().expect("at least one message was leased");
         let group = &self.ctx.group;
-        let batch = log::read_batch(group, &locations, |offset| match offset {
+        let mut select = |offset| match offset {
             offset if offset > last => Selection::Stop,
             offset if offsets.binary_search(&offset).is_ok() => Selection::Take,
             _ => Selection::Skip,
-        });
+        };
+        let batch = log::read_batch(group, &locations, &mut select);
         let (batch, confirmed) = tokio::join!(batch, self.ctx.confirm());
         confirmed?;
         let batch = batch?.with_redriven(group, &redriven).await?.reserve()?;
@@ -384,11 +387,12 @@ pub(crate) async fn scan(
 ) -> Result<(), LogError> {
     let group = &ctx.group;
     let scanned = range.clone();
-    let batch = log::read_batch(group, &locations, move |offset| match offset {
+    let mut select = move |offset| match offset {
         offset if offset < scanned.start => Selection::Skip,
         offset if offset < scanned.end => Selection::Take,
         _ => Selection::Stop,
-    });
+    };
+    let batch = log::read_batch(group, &locations, &mut select);
     let batch = batch.await?;
     let range = range.start..batch.truncated_at().unwrap_or(range.end);
     let messages = batch.messages;

@@ -1,6 +1,6 @@
 //! Seek: moves a subscription to another position in each partition.
 
-use futures_util::future::join_all;
+use erased::{boxed, join_all};
 use messaging::config::Start;
 use messaging::ids::{Name, RequestId, SubscriptionId};
 use messaging::partition::{PartitionCommand, PartitionReply};
@@ -19,6 +19,7 @@ const CONCURRENCY: usize = 64;
 
 impl Subscriptions {
     /// Moves a subscription and returns its new position in each partition.
+    #[boxed]
     pub async fn seek(
         &self,
         topic: &Name,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use erased::{boxed, join_all};
 use messaging::ack::AckId;
 use messaging::dispatch::{NotLeading, Release, Verdict};
 use messaging::ids::{Name, SubscriptionId};
@@ -27,6 +27,7 @@ use crate::trace::{self, Destination};
 impl Subscriptions {
     /// Acks, nacks or extends deliveries of a subscription. Returns one outcome per id, in order.
     /// `None` stands for a text that is not an ack id.
+    #[boxed]
     pub async fn settle_messages(
         &self,
         topic: &Name,

@@ -1,5 +1,6 @@
 //! Subscription statistics, summed over the leaders of all partitions.
 
+use erased::boxed;
 use messaging::dispatch::Depth;
 use messaging::ids::{Millis, Name, Offset, SubscriptionId};
 use messaging::subscription::{self, DropCounters};
@@ -46,6 +47,7 @@ impl SubscriptionStats {
 }
 
 impl Subscriptions {
+    #[boxed]
     pub async fn subscription_stats(
         &self,
         topic: &TopicHandle,

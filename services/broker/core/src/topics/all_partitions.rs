@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use erased::join_all;
 use futures_util::FutureExt as _;
-use futures_util::future::{join_all, select_all};
+use futures_util::future::select_all;
 use telemetry::trace::WithContext as _;
 
 use super::outage::{self, Grace};

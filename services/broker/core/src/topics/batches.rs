@@ -99,14 +99,15 @@ impl Lookup {
             // The first located entry may start before `from`.
             let first = from.max(lookup.start);
             let mut taken = 0;
-            let select = |offset| {
+            let mut select = |offset| {
                 if offset < first {
                     return Selection::Skip;
                 }
                 taken += 1;
                 if taken <= max { Selection::Take } else { Selection::Stop }
             };
-            let messages = log::read_batch(&ctx.group, &lookup.locations, select).await?.messages;
+            let messages =
+                log::read_batch(&ctx.group, &lookup.locations, &mut select).await?.messages;
             if !messages.is_empty() || lookup.locations.is_empty() {
                 return Ok((lookup, messages));
             }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::NodeId;
-use futures_util::future::{BoxFuture, join_all};
+use erased::{SortErased as _, boxed, join_all};
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::Topics;
@@ -30,6 +31,7 @@ impl Topics {
     }
 
     /// Returns the leader of a partition. A broker without a replica queries the other brokers.
+    #[boxed]
     pub async fn find_leader(&self, partition: &Arc<PartitionHandle>) -> Option<NodeId> {
         if is_remote(partition) {
             let search = self.reach_leader(partition);
@@ -41,6 +43,7 @@ impl Topics {
     }
 
     /// Like [`Self::find_leader`] for many partitions. Returns their leaders in the same order.
+    #[boxed]
     pub async fn find_leaders(&self, partitions: &[&Arc<PartitionHandle>]) -> Vec<Option<NodeId>> {
         let mut leaders = Vec::with_capacity(partitions.len());
         let mut searches = BTreeMap::new();
@@ -83,7 +86,7 @@ impl Topics {
                 let mut candidates = partitions[*position].route.candidates();
                 candidates.retain(|peer| !queried.contains(peer) && !stalled.contains(peer));
                 // Unresponsive brokers are queried last.
-                candidates.sort_by_key(|peer| self.router.peers.is_unresponsive(*peer));
+                candidates.sort_erased_by_key(|peer| self.router.peers.is_unresponsive(*peer));
                 if let Some(&peer) = candidates.first() {
                     queried.push(peer);
                     by_peer.entry(peer).or_default().push(*position);

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
 use messaging::partition::AppendBatch;
+use telemetry::trace::WithContext as _;
 
 use crate::delivery::span_links;
 use crate::directory::TopicHandle;
@@ -67,7 +68,13 @@ impl Topics {
     ) -> BoxFuture<'a, Option<Hop>> {
         Box::pin(async move {
             let topic = self.node.directory().topics.get(topic)?.clone();
-            span_links::hop_at(&self.router, topic.partition(partition).ok()?, offset).await
+            let page = read::ReadPage { from: offset, max: 1 };
+            let read = self.router.run(topic.partition(partition).ok()?, page).untraced();
+            let Ok(Ok(page)) = tokio::time::timeout(span_links::TIMEOUT, read).await else {
+                return None;
+            };
+            let message = page.messages.first().filter(|message| message.offset == offset)?;
+            Hop::of(&message.record.envelope.attributes)
         })
     }
 

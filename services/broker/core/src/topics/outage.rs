@@ -7,6 +7,7 @@
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use erased::SpawnErased as _;
 use tokio::time::{Instant, sleep};
 
 use super::read::Locate;
@@ -124,7 +125,7 @@ impl Router {
             }
             *down_since(&partition) = None;
         };
-        self.node.tasks.spawn(self.node.stop.clone().run_until_cancelled_owned(probe));
+        self.node.tasks.spawn_until(self.node.stop.clone(), probe);
     }
 
     /// Fails if the partition has been marked down for longer than `grace`.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::future::join_all;
+use erased::join_all;
 use messaging::catalog::KeyHash;
 use messaging::cleaner;
 use messaging::frame::{self, Envelope, Record, RecordSize, Records};

@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join_all};
+use erased::join_all;
+use futures_util::future::BoxFuture;
 use messaging::config::Start;
 use messaging::extension::{ExtensionCommand, Purge};
 use messaging::frame::{self, Records};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use api::broker::Message;
 use chassis::clock_file::Skew;
+use erased::{boxed, join_all};
 use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
 use messaging::config::Start;
 use messaging::ids::{Name, Offset};
 use serde::{Deserialize, Serialize};
@@ -109,6 +109,7 @@ pub struct ReadMessage {
 
 impl Topics {
     /// Opens a reader of one partition or of all.
+    #[boxed]
     pub async fn reader(
         &self,
         topic: &Name,
@@ -121,6 +122,7 @@ impl Topics {
     }
 
     /// Like [`Self::reader`], for a client's position. The cursor of a deleted topic precedes all messages.
+    #[boxed]
     pub async fn resume_reader(
         &self,
         name: &Name,
@@ -380,13 +382,14 @@ impl Op for ReadPage {
             let locate = move |machine: &PartitionMachine| Locations::page(machine, from, max);
             let Page { from, locations } = group.query(locate).await?;
             let mut count = 0;
-            let batch = log::read_batch(group, &locations, |offset| {
+            let mut select = |offset| {
                 if offset < from {
                     return Selection::Skip;
                 }
                 count += 1;
                 if count <= max { Selection::Take } else { Selection::Stop }
-            });
+            };
+            let batch = log::read_batch(group, &locations, &mut select);
             let messages = batch.await?.reserve()?.messages;
             ctx.node().tracer.found(messages.len());
             // An empty page means the end of the partition, so a page that was just removed is
@@ -548,6 +551,7 @@ impl Reader {
 
     /// Returns the next messages, or none if the wait limit passes first. An empty page means the
     /// end of the topic, so it is an error while a partition is down.
+    #[boxed]
     pub async fn read(&mut self, wait_limit: WaitLimit) -> Result<Vec<ReadMessage>, MessageError> {
         let messages = self.read_available(wait_limit).await?;
         match &messages[..] {

@@ -1,5 +1,6 @@
 //! Partition statistics, read from any replica.
 
+use erased::boxed;
 use messaging::cleaner::{Backlog, Policy};
 use messaging::ids::Millis;
 use messaging::partition::Partition;
@@ -33,6 +34,7 @@ pub struct PartitionStats {
 
 impl Topics {
     /// Returns the statistics of each partition, in order.
+    #[boxed]
     pub async fn topic_stats(
         &self,
         topic: &TopicHandle,
@@ -42,6 +44,7 @@ impl Topics {
 
     /// Returns the publish time of a topic's oldest message. Also returns `None` if a partition
     /// fails, because older releases do not support `OldestMessageQuery`.
+    #[boxed]
     pub async fn oldest_ms(&self, topic: &TopicHandle) -> Option<Millis> {
         let replies = self.router.query_all(topic, OldestMessageQuery).await;
         let oldest: Result<Vec<_>, _> = replies.into_iter().collect();

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use consensus::GroupId;
+use erased::boxed;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use messaging::config::Start;
@@ -55,6 +56,7 @@ pub struct WildcardSubscriber {
 impl Topics {
     /// Subscribes to all matching topics. Topics in `resumed` continue from there. Others start at
     /// `from`, or at their first message if they were created later.
+    #[boxed]
     pub async fn subscribe_wildcard(
         &self,
         pattern: Pattern,
@@ -107,6 +109,7 @@ impl Topics {
 
 impl WildcardSubscriber {
     /// Returns the next events of any topic. An error ends the subscription.
+    #[boxed]
     pub async fn next(&mut self) -> Result<TopicEvents, MessageError> {
         loop {
             tokio::select! {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use erased::{SpawnErased as _, join_all};
 use kafka::ErrorCode;
 use kafka::transaction::{HOLD_LEASE_MS, Request};
 
@@ -83,7 +83,7 @@ impl Drop for CommitHold {
             let request = Request::ReleaseHold(self.id);
             // After a failure, the lease ends the hold.
             let release = async move { drop(transactions.call(&partition, request).await) };
-            node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(release));
+            node.tasks.spawn_until(node.stop.clone(), release);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use erased::join_all;
 use kafka::transaction::{EndReason, Reply, Request, Statistics};
 use telemetry::metrics::{Counter, Family, Gauge, Registry};
 

@@ -15,6 +15,7 @@ mod shard;
 use std::sync::Arc;
 use std::time::Duration;
 
+use erased::{SpawnErased as _, boxed};
 use futures_util::future::{BoxFuture, try_join_all};
 use kafka::ErrorCode;
 use kafka::transaction::{Change, Description, Filter, MAX_WAIT_MS, Outcome, Reply, Request};
@@ -94,7 +95,7 @@ impl Transactions {
     /// Starts the background work. A broker without a Kafka listener needs it too.
     pub(crate) fn spawn_jobs(&self) {
         let node = &self.router.node;
-        node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(self.clone().sample_shards()));
+        node.tasks.spawn_until(node.stop.clone(), self.clone().sample_shards());
         node.jobs.spawn("orphan_transactions", |job| self.clone().end_orphans(job));
     }
 
@@ -118,6 +119,7 @@ impl Transactions {
     }
 
     /// Changes a transactional ID.
+    #[boxed]
     pub async fn change(&self, id: &str, change: Change) -> Result<Reply, TransactionError> {
         self.call_for_id(id, Request::Change { id: id.to_owned(), change }).await
     }
@@ -140,6 +142,7 @@ impl Transactions {
     }
 
     /// Returns a transactional ID with its latest transaction.
+    #[boxed]
     pub async fn describe(&self, id: &str) -> Result<Description, TransactionError> {
         match self.call_for_id(id, Request::Describe { id: id.to_owned() }).await? {
             Reply::Described(description) => Ok(description),

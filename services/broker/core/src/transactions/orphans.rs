@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::jobs::Job;
-use futures_util::future::join_all;
+use erased::join_all;
 use futures_util::{StreamExt as _, stream};
 use kafka::group::{Marker, TransactionRef};
 use kafka::transaction::{Reply, Request, Verdict};

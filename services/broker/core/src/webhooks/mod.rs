@@ -27,7 +27,7 @@ use api::broker::PushTested;
 use chassis::StartError;
 use client::webhook::{AddressPolicy, Caller};
 use client::{TlsConfig, Url};
-use futures_util::future::join_all;
+use erased::{SpawnErased as _, boxed, join_all};
 use messaging::ids::Name;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -74,6 +74,7 @@ impl Webhooks {
     }
 
     /// Returns the webhook's current failure streak, merged from the leaders of all partitions.
+    #[boxed]
     pub async fn push_failing(
         &self,
         topic: &TopicHandle,
@@ -90,6 +91,7 @@ impl Webhooks {
     }
 
     /// Sends one test message to the subscription's endpoint. Returns `None` if it has no webhook.
+    #[boxed]
     pub async fn test_push(
         &self,
         topic: &str,
@@ -183,7 +185,7 @@ fn spawn(
     let cancel = CancellationToken::new();
     let stop = ctx.node().stop.clone();
     let guard = cancel.clone().drop_guard();
-    ctx.node().tasks.spawn(async move {
+    ctx.node().tasks.spawn_erased(async move {
         tokio::select! {
             () = stop.cancelled() => (),
             () = cancel.cancelled() => (),

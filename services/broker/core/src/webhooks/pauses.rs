@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::broker::DeliveryPause;
-use futures_util::future::join_all;
+use erased::{boxed, join_all};
 use messaging::ids::{Millis, Name, SubscriptionId};
 use messaging::subscription::MAX_OUTSTANDING;
 use serde::{Deserialize, Serialize};
@@ -69,6 +69,7 @@ pub(crate) struct Pause {
 impl Webhooks {
     /// The pauses of a subscription, one per cause. Where partitions differ, the result describes
     /// the partition that resumes first.
+    #[boxed]
     pub async fn delivery_pauses(
         &self,
         topic: &TopicHandle,

@@ -9,6 +9,7 @@ use api::broker::{
 };
 use api::problem::Code;
 use chassis::problem::Problem;
+use erased::InsertEach as _;
 use messaging::catalog::{MAX_REPLICAS, SubscriptionEntry};
 use messaging::config::{self, Backoff, Delays, Policy, QueueConfig, SubscriptionConfig};
 use messaging::filter::{self, Filter};
@@ -129,7 +130,7 @@ pub(super) fn subscription(spec: SubscriptionSpec) -> Result<SubscriptionConfig,
     let filter = spec.filter.into_iter().map(|(name, rule)| (name, condition(rule)));
     Ok(SubscriptionConfig {
         policy,
-        filter: Filter(filter.collect()),
+        filter: Filter(filter.insert_each()),
         ordered_by_key: spec.ordered_by_key,
         dead_letter,
     })
@@ -148,7 +149,7 @@ pub(super) fn subscription_spec(entry: &SubscriptionEntry) -> SubscriptionSpec {
         max_deliveries: config.policy.max_deliveries,
         retry: Some(retry_spec(config.policy.backoff)),
         dead_letter: config.dead_letter.as_ref().map(|name| format!("queue/{name}")),
-        filter: filter.collect(),
+        filter: filter.insert_each(),
         ordered_by_key: config.ordered_by_key,
         push: entry.push.as_ref().map(webhooks::spec),
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use broker_core::trace::Hop;
 use chassis::operation_span::OperationSpan;
-use futures_util::future::{BoxFuture, join_all};
+use erased::join_all;
+use futures_util::future::BoxFuture;
 use kafka::protocol::apis::offset_commit::OffsetCommitRequest;
 use telemetry::trace::{ActiveSpan, MAX_LINKS, Span, Value, WithContext as _};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use chassis::Caller;
 use chassis::wire::{self, CloseReason, Input, Protocol, Reply};
-use futures_util::future::join_all;
+use erased::join_all;
 use nats::{ConnectOptions, KeepAlive, Parser, Probe, ServerError};
 
 use self::batch::{Batch, LargeMessage};

@@ -2,7 +2,7 @@
 
 use broker_core::delivery::settle::{SettleAction, SettleOutcome};
 use broker_core::directory::QueueHandle;
-use futures_util::future::join_all;
+use erased::join_all;
 use messaging::ack::AckId;
 use messaging::dispatch::Release;
 use serde::Deserialize;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chassis::wire::{self, CloseReason, Frame, Input, Protocol, Reply};
 use chassis::{Caller, Context, ServiceSettings, StartError};
+use erased::SpawnErased as _;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -62,7 +63,7 @@ impl DnsSockets {
                 tracing::info!(%address, "serving DNS over UDP and TCP");
             }
             let serving = Arc::clone(&udp_server).serve(socket);
-            context.tasks.spawn(context.draining.clone().run_until_cancelled_owned(serving));
+            context.tasks.spawn_until(context.draining.clone(), serving);
         }
         serve_tcp(server, self.tcp, context);
     }
@@ -107,13 +108,13 @@ impl UdpServer {
             let server = Arc::clone(&self.server);
             let socket = Arc::clone(&socket);
             let query = buffer[..len].to_vec();
-            self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
+            self.tasks.spawn_until(self.stop.clone(), async move {
                 if let Some(response) = server.respond(&query, Transport::Udp, client).await {
                     // The client retries if the response is lost.
                     let _lost = socket.send_to(&response, client).await;
                 }
                 drop(permit);
-            }));
+            });
         }
     }
 }

@@ -5,6 +5,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use chassis::problem::Problem;
+use erased::SortErased as _;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -46,7 +47,7 @@ pub(super) async fn checks(call: Call) -> Result<Response, Problem> {
     let result = call.read(Scope::Node(node.clone())).await?;
     let mut checks = call.agent_view(&result.store).checks_on(&node);
     checks.retain(|entry| entry.check().id != SERF_HEALTH);
-    checks.sort_by(|a, b| a.check().id.cmp(&b.check().id));
+    checks.sort_erased_by(|a, b| a.check().id.cmp(&b.check().id));
     checks.dedup_by(|a, b| a.check().id == b.check().id);
     let by_id = filtered(checks, filter).map(|entry| (entry.check().id.clone(), entry));
     let document = Document::new(&call).object(by_id);

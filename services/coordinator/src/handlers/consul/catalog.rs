@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::Response;
 use chassis::problem::Problem;
+use erased::SortErased as _;
 
 use super::blocking::QueryResult;
 use super::call::Call;
@@ -80,7 +81,7 @@ async fn node_with(
 pub(super) fn by_id(
     mut instances: Vec<ServiceEntry>,
 ) -> impl Iterator<Item = (String, ServiceEntry)> {
-    instances.sort_by_key(|entry| entry.instance.is_native);
+    instances.sort_erased_by_key(|entry| entry.instance.is_native);
     let mut seen = BTreeSet::new();
     instances.into_iter().map(move |entry| {
         let service = &entry.instance.service;

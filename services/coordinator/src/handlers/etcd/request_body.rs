@@ -4,6 +4,8 @@
 //! A small message is read in any case: `Authenticate` needs no token, and etcd reports an invalid
 //! request before a missing token.
 
+use std::borrow::Cow;
+
 use api::etcd::{Empty, protobuf};
 use api::problem::Code;
 use axum::body::HttpBody as _;
@@ -11,6 +13,7 @@ use axum::extract::{FromRequest, Request};
 use bytes::Bytes;
 use chassis::budget::SMALL_BYTES;
 use chassis::extract::{Body, unreadable};
+use erased::boxed;
 use http::request::Parts;
 use http_body_util::BodyExt as _;
 use serde::de::DeserializeOwned;
@@ -58,6 +61,12 @@ pub(super) async fn read_grpc<T: protobuf::Message>(
     request: Request,
     app: &App,
 ) -> Result<T, EtcdError> {
+    frame::decode(&read_frame(request, app).await?)
+}
+
+/// Returns the only frame of a body, without compression.
+#[boxed]
+async fn read_frame(request: Request, app: &App) -> Result<Vec<u8>, EtcdError> {
     let (parts, mut body) = request.into_parts();
     let mut received = Vec::new();
     let mut expected = None;
@@ -67,7 +76,7 @@ pub(super) async fn read_grpc<T: protobuf::Message>(
         if expected.is_none() {
             expected = frame::frame_len(&received, app.max_request_bytes())?;
             if expected.is_some_and(|len| len as u64 > SMALL_BYTES) {
-                Box::pin(authenticate(&parts, app)).await?;
+                authenticate(&parts, app).await?;
             }
         }
         if expected.is_some_and(|len| received.len() > len) {
@@ -78,12 +87,14 @@ pub(super) async fn read_grpc<T: protobuf::Message>(
         return Err(frame::TRUNCATED);
     }
     app.inner.grpc_metrics.received_bytes.add(received.len() as u64);
-    let plain = frame::decompress(&received, app.max_request_bytes())?;
+    let Cow::Owned(plain) = frame::decompress(&received, app.max_request_bytes())? else {
+        return Ok(received);
+    };
     if plain.len() > received.len() && plain.len() as u64 > SMALL_BYTES {
         chassis::budget::reserve(plain.len() as u64)?;
-        Box::pin(authenticate(&parts, app)).await?;
+        authenticate(&parts, app).await?;
     }
-    frame::decode(&plain)
+    Ok(plain)
 }
 
 /// An empty body is the default message, and anything after the first document is ignored.
@@ -104,9 +115,10 @@ async fn read_json(request: Request, app: &App) -> Result<Bytes, EtcdError> {
     if request.body().size_hint().exact().is_some_and(|len| len <= SMALL_BYTES) {
         return Ok(Body::from_request(request, app).await?.0);
     }
-    Box::pin(read_large_json(request, app)).await
+    read_large_json(request, app).await
 }
 
+#[boxed]
 async fn read_large_json(request: Request, app: &App) -> Result<Bytes, EtcdError> {
     let (parts, body) = request.into_parts();
     let authenticated = authenticate(&parts, app).await;
@@ -120,6 +132,7 @@ async fn read_large_json(request: Request, app: &App) -> Result<Bytes, EtcdError
     }
 }
 
+#[boxed]
 async fn authenticate(parts: &Parts, app: &App) -> Result<(), Failure> {
     let coordinator = app.coordinator().with_subject(actor(app, parts));
     if coordinator.requires_auth() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::etcd::ClusterIdentity;
-use futures_util::future::join_all;
+use erased::join_all;
 use tokio::sync::watch;
 
 use crate::discovery::changed;

@@ -225,7 +225,7 @@ fn decode<T: DeserializeOwned>(
     body: &[u8],
 ) -> Result<Result<T, QueueMissing>, Problem> {
     if status.is_success() {
-        return serde_json::from_slice(body).map(Ok).map_err(|error| {
+        return erased::from_json(body).map(Ok).map_err(|error| {
             let detail = format!("invalid response from the broker: {error}");
             Problem::new(Code::BadGateway, detail)
         });

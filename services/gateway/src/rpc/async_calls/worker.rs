@@ -10,6 +10,7 @@ use api::headers::{IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
 use api::problem::Code;
 use chassis::clock::Clock;
 use chassis::problem::Problem;
+use erased::SpawnErased as _;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::value::{RawValue, to_raw_value};
@@ -110,7 +111,7 @@ impl Worker {
         let async_calls = self.async_calls.clone();
         let clock = self.clock.clone();
         let budget = self.budget.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_erased(async move {
             let mut span = start_span(queue, &delivery);
             let done = async {
                 match queue {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::connections::{CONSUMERS, ClientConsumer, ConsumerList};
-use futures_util::future::join_all;
+use erased::join_all;
 use maud::{Markup, html};
 use telemetry::trace::WithContext as _;
 

@@ -10,7 +10,7 @@ use api::connections::{ClientConnection, ClientConsumer, ConnectionList, Consume
 use chassis::connections::Connections;
 use chassis::paging::PageQuery;
 use diagnosis::describe;
-use futures_util::future::join_all;
+use erased::{SortErased as _, join_all};
 use http::StatusCode;
 use maud::{Markup, html};
 use serde::de::DeserializeOwned;
@@ -54,7 +54,7 @@ impl Node {
             }
         }
         nodes.push(own);
-        nodes.sort_by(|a, b| format::natural_order(&a.id(), &b.id()));
+        nodes.sort_erased_by(|a, b| format::natural_order(&a.id(), &b.id()));
         nodes
     }
 }
@@ -129,7 +129,7 @@ pub(super) struct ClusterPage<Row> {
 
 impl<Row> ClusterPage<Row> {
     /// `filters` are the query parameters of each request.
-    pub(super) async fn read<List: NodeList<Row = Row>>(
+    pub(super) async fn read<List: NodeList<Row = Row> + Send>(
         context: &PageContext,
         nodes: &[Node],
         filters: &[(&str, &str)],

@@ -5,6 +5,7 @@ use axum::response::Response;
 use chassis::Caller;
 use chassis::extract::Query;
 use chassis::problem::Problem;
+use erased::SortErased as _;
 use futures_util::{StreamExt as _, stream};
 use maud::{Markup, html};
 
@@ -26,7 +27,7 @@ pub(in crate::ui) async fn page(
     let coordinator = context.reader(SERVICE).await?;
     let LeaseList { mut leases } = coordinator.get("/v1/leases").await?;
     // The API sorts by expiry, which changes with every keepalive.
-    leases.sort_by_key(|lease| lease.id);
+    leases.sort_erased_by_key(|lease| lease.id);
     let (leases, links) = pager.select(&leases);
     let mut reads = Vec::new();
     for lease in leases {

@@ -6,6 +6,7 @@ use chassis::Caller;
 use chassis::extract::Path;
 use chassis::problem::Problem;
 use client::broker::{Binding, BindingSpec, DestinationType, Exchange, ExchangeType};
+use erased::SortErased as _;
 use http::Method;
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
@@ -26,7 +27,7 @@ pub(super) fn of_exchange(caller: &Caller, mut bindings: Vec<Binding>, pager: &P
     bindings.retain(|Binding { spec, .. }| {
         pager.matches(&spec.destination) || pager.matches(&spec.routing_key)
     });
-    bindings.sort_by(|a, b| format::natural_order(&a.spec.destination, &b.spec.destination));
+    bindings.sort_erased_by(|a, b| format::natural_order(&a.spec.destination, &b.spec.destination));
     let (rows, links) = pager.select(&bindings);
     html! {
         @if rows.is_empty() { p.quiet { "No matching bindings." } } @else {

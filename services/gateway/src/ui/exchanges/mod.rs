@@ -6,6 +6,7 @@ use axum::response::Response;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
 use client::broker::{BindingList, Exchange, ExchangeList, RoutingResponse};
+use erased::SortErased as _;
 use http::{Method, StatusCode};
 use maud::{Markup, html};
 use serde_json::json;
@@ -30,7 +31,7 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     let mut exchanges = read_all(&context).await?;
     exchanges.retain(|exchange| pager.matches(&exchange.name));
-    exchanges.sort_by(|a, b| format::natural_order(&a.name, &b.name));
+    exchanges.sort_erased_by(|a, b| format::natural_order(&a.name, &b.name));
     let (rows, links) = pager.select(&exchanges);
     let content = html! {
         @if rows.is_empty() { p.quiet { "No exchanges." } } @else { (table(rows)) (links) }

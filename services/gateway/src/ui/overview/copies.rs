@@ -3,7 +3,7 @@
 use api::broker::ClusterStatus;
 use api::copy_progress::{CopyList, CopyProgress};
 use diagnosis::{Fetcher, NodeReport, Nodes};
-use futures_util::future::join_all;
+use erased::join_all;
 use maud::{Markup, html};
 
 use crate::ui::format;

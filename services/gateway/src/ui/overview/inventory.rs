@@ -2,6 +2,7 @@
 
 use api::replica::Role;
 use diagnosis::{NodeReport, NodeStatus, Nodes, Readiness, Survey};
+use erased::SortErased as _;
 
 use crate::ui::format::{self, Tone};
 use crate::ui::roster::RosterEntry;
@@ -112,7 +113,7 @@ pub(super) fn list<'a>(
         report,
         is_forgettable: false,
     });
-    nodes.sort_by(|a, b| format::natural_order(&a.name, &b.name));
+    nodes.sort_erased_by(|a, b| format::natural_order(&a.name, &b.name));
     nodes
 }
 

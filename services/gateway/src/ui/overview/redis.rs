@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use diagnosis::{Fetcher, Nodes};
-use futures_util::future::join_all;
+use erased::{SortErased as _, join_all};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -46,7 +46,7 @@ impl RedisState {
             requests.push(Box::pin(fetcher.json(&node.target.url, api::replica::REPLICATION)));
         }
         let mut states: Vec<NodeState> = join_all(requests).await.into_iter().flatten().collect();
-        states.sort_by(|left, right| format::natural_order(&left.node, &right.node));
+        states.sort_erased_by(|left, right| format::natural_order(&left.node, &right.node));
         Self(states)
     }
 

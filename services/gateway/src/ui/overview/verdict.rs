@@ -1,6 +1,7 @@
 //! The health verdict and the list of problems.
 
 use diagnosis::Finding;
+use erased::SortErased as _;
 use maud::{Markup, html};
 
 use super::inventory::{Health, Node};
@@ -15,7 +16,7 @@ const MAX_PROBLEMS: usize = 200;
 pub(super) fn render(mut findings: Vec<Finding>, nodes: &[Node<'_>]) -> Markup {
     let unnamed: Vec<Finding> = nodes.iter().filter_map(|node| of_node(node, &findings)).collect();
     findings.extend(unnamed);
-    findings.sort_by_key(|finding| (finding.inconclusive, !finding.grave));
+    findings.sort_erased_by_key(|finding| (finding.inconclusive, !finding.grave));
     let skipped = findings.iter().filter(|finding| finding.inconclusive).count();
     let errors = findings.iter().filter(|finding| finding.grave && !finding.inconclusive).count();
     let warnings = findings.len() - errors - skipped;

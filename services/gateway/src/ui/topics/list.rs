@@ -4,6 +4,7 @@ use api::broker::{TOPICS, TopicList, TopicView};
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
+use erased::SortErased as _;
 use maud::{Markup, html};
 
 use super::{SERVICE, partitions_down};
@@ -28,7 +29,7 @@ pub(in crate::ui) async fn page(
     let mut topics: Vec<TopicView> = lists.into_iter().flat_map(|list| list.topics).collect();
     topics.retain(|topic| pager.matches(&topic.name));
     for topic in &mut topics {
-        topic.subscriptions.sort_by(|a, b| format::natural_order(a, b));
+        topic.subscriptions.sort_erased_by(|a, b| format::natural_order(a, b));
     }
     let counts = if broker.has_node_routes() && !topics.is_empty() {
         ConsumerCounts::of_topics(&context).await

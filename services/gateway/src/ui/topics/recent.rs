@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use api::broker::{Message, PartitionView};
 use chassis::problem::Problem;
+use erased::SortErased as _;
 use futures_util::{StreamExt as _, stream};
 
 use super::cursor::{self, Cursor, MessagePage};
@@ -81,7 +82,7 @@ async fn read_partition(
         while from < end {
             let batch = reader.read(partition, &from.to_string(), end - from).await?;
             messages.extend(batch.messages.into_iter().filter(|message| message.offset < end));
-            messages.sort_by_key(|message| Reverse(message.offset));
+            messages.sort_erased_by_key(|message| Reverse(message.offset));
             messages.truncate(PAGE_MESSAGES);
             let Some(next) = batch.next.filter(|next| *next > from) else { break };
             from = next;

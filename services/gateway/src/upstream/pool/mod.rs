@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use api::gateway::Protocol;
 use client::descriptors::Priority;
+use erased::SpawnErased as _;
 use futures_util::future::Either;
 use http::Request;
 use http_body::Body as _;
@@ -247,7 +248,7 @@ impl Pool {
         }
         let pool = self.clone();
         let stop = self.inner.tasks.stop.clone();
-        self.inner.tasks.tracker.spawn(async move {
+        self.inner.tasks.tracker.spawn_erased(async move {
             let connecting = async {
                 for _ in 0..missing {
                     // Requests and health checks report an unreachable endpoint.
@@ -360,7 +361,7 @@ impl Pool {
     ) {
         let open = OpenGuard::new(Arc::clone(&self.inner.open));
         let stop = self.inner.tasks.stop.clone();
-        self.inner.tasks.tracker.spawn(async move {
+        self.inner.tasks.tracker.spawn_erased(async move {
             let _open = open;
             tokio::select! {
                 // hyper also delivers the error to the pending requests.

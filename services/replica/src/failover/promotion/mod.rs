@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
+use erased::SortErased as _;
 use replication::promotion::{Candidacy, PromiseReply, QuorumGrant, Verdict};
 use replication::{Epoch, MemberId, Position};
 use telemetry::metrics::Counter;
@@ -205,7 +206,7 @@ impl Promotion {
             _ => (),
         }
         let mut statuses = self.poll_members().await;
-        statuses.sort_by_key(|status| (status.is_impaired, std::cmp::Reverse(status.last)));
+        statuses.sort_erased_by_key(|status| (status.is_impaired, std::cmp::Reverse(status.last)));
         statuses.retain(|status| to.is_none_or(|to| self.members.name(status.member) == to));
         let mut reason = "no candidate responded".to_owned();
         for status in statuses {

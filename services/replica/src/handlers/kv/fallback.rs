@@ -5,6 +5,7 @@ use api::problem::Code;
 use bytes::Bytes;
 use chassis::problem::Problem;
 use client::http::Reply;
+use erased::SortErased as _;
 use tokio::time::timeout_at;
 
 use crate::config::Role;
@@ -36,7 +37,7 @@ pub(super) async fn read_elsewhere(
     }
     chassis::rate_limit::charge_at_peer(&parts.extensions);
     let primary = replica.primary_name();
-    members.sort_by_key(|member| Some(member) != primary.as_ref());
+    members.sort_erased_by_key(|member| Some(member) != primary.as_ref());
     while !members.is_empty() {
         // A member that hangs must leave time for the others.
         let now = replica.shared.clock.now();

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 
+use erased::SortErased as _;
 use fancy_regex::Regex;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
@@ -63,7 +64,7 @@ impl<'a> Policies<'a> {
             let policy = Policy::new(parameter, PolicyEntry { name: name.clone(), ..entry })?;
             policies.push(Policy { is_operator_policy: true, ..policy });
         }
-        policies.sort_by_key(|policy| Reverse(policy.entry.priority.unwrap_or_default()));
+        policies.sort_erased_by_key(|policy| Reverse(policy.entry.priority.unwrap_or_default()));
         Ok(Self(policies))
     }
 

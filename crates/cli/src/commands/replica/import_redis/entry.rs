@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use erased::SortErased as _;
 use redis::{MAX_COLLECTION_BYTES, MAX_VALUE_BYTES, Reply};
 use tokio::time::Instant;
 
@@ -346,7 +347,7 @@ impl Entry {
         let mut elements: Vec<&[Bytes]> =
             items.chunks(self.value_type.items_per_element()).collect();
         if matches!(self.value_type.name, "hash" | "set") {
-            elements.sort();
+            elements.sort_erased();
         }
         Some(elements)
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use chassis::operation_span::OperationSpan;
 use chassis::problem::Problem;
 use consensus::{GroupId, NodeId, Term};
+use erased::{SpawnErased as _, boxed};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use messaging::catalog::{CATALOG, Catalog};
@@ -52,6 +53,7 @@ struct CapturedGroup {
 
 impl Backups {
     /// Captures the whole cluster, and starts to encode its frames in a background task.
+    #[boxed]
     pub async fn archive_base(
         &self,
         request: BaseRequest,
@@ -63,7 +65,7 @@ impl Backups {
         let base = span.instrument(capture).await.unwrap_or(Err(BackupError::Draining.into()));
         let base = finish_span(span, base)?;
         let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
-        self.node.tasks.spawn(async move {
+        self.node.tasks.spawn_erased(async move {
             let _permit = permit;
             let written = draining.run_until_cancelled(Box::pin(base.write(Output(sender)))).await;
             match written.unwrap_or(Err(BackupError::Draining.into())) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use archive::{BATCH_BYTES, Operation};
 use bytes::Bytes;
 use consensus::{GroupId, Index, NodeId};
+use erased::SortErased as _;
 use messaging::catalog::{CATALOG, Catalog};
 
 use super::cursor::{Cursor, LogPosition};
@@ -115,7 +116,7 @@ impl Collector<'_> {
             }
         }
         // The groups that hold back the checkpoint get the budget first.
-        reads.sort_by_key(|read| read.position.through_ms);
+        reads.sort_erased_by_key(|read| read.position.through_ms);
         self.read(reads).await
     }
 

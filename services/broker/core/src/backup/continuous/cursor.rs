@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use archive::{Checkpoint, Frame};
 use consensus::{GroupId, Index, Term};
+use erased::InsertEach as _;
 use messaging::catalog::CATALOG;
 use raft_node::LogPin;
 use serde::{Deserialize, Serialize};
@@ -97,7 +98,7 @@ impl Cursor {
 
     pub(super) fn pin(&self) -> LogPin {
         let positions = self.groups.iter().map(|(group, position)| (*group, position.index));
-        LogPin::new(positions.collect(), self.next_group)
+        LogPin::new(positions.insert_each(), self.next_group)
     }
 
     /// Moves the checkpoint to the latest time up to which all groups are archived.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use archive::Frame;
 use bytes::Bytes;
 use consensus::{GroupId, Index, Term};
+use erased::SortErased as _;
 use raft_node::Encode;
 use serde::{Deserialize, Serialize};
 use storage::Wal;
@@ -87,7 +88,7 @@ impl ExactState {
         }
         stored_parts
             .retain(|part| part.last <= index && wal.term(id, part.last) == Some(part.term));
-        stored_parts.sort_by_key(|part| part.first);
+        stored_parts.sort_erased_by_key(|part| part.first);
         let mut unused = stored_parts.as_slice();
         let mut remaining = retained.as_mut_slice();
         while let Some(next) = remaining.first().map(|range| *range.start()) {

@@ -92,7 +92,7 @@ impl ReadLogs {
             results
         };
         // The runtime may be shutting down. The next batch then asks for these groups again.
-        tokio::task::spawn_blocking(read_all).await.unwrap_or_default()
+        erased::spawn_blocking(read_all).await.unwrap_or_default()
     }
 }
 

@@ -25,6 +25,7 @@ use archive::{ChangesRequest, Frame, Start};
 use bytes::Bytes;
 use chassis::operation_span::OperationSpan;
 use chassis::problem::Problem;
+use erased::boxed;
 use messaging::catalog::Catalog;
 use telemetry::trace::{self, Span};
 
@@ -93,6 +94,7 @@ impl From<ArchiveError> for Problem {
 
 impl Backups {
     /// Returns the encoded frames of the next batch of changes.
+    #[boxed]
     pub async fn archive_changes(&self, request: ChangesRequest) -> Result<Vec<Bytes>, Problem> {
         let mut span = OperationSpan::child(|| Span::internal("archive changes"));
         let frames = span.instrument(Box::pin(self.changes(request))).await;

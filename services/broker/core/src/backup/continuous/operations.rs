@@ -3,6 +3,7 @@
 use archive::Operation;
 use bytes::Bytes;
 use consensus::{GroupId, Index};
+use erased::SortErased as _;
 use kafka::group::KeySubject;
 use messaging::catalog::{CATALOG, Catalog, Kind};
 use messaging::extension::Purge;
@@ -48,11 +49,11 @@ impl<'a> OperationList<'a> {
 
     /// Returns the operations in the order of their times.
     pub(super) fn finish(mut self) -> Vec<Operation> {
-        self.found.sort();
+        self.found.sort_erased();
         self.found.dedup_by(|(later, later_ms), (first, first_ms)| {
             later == first && *later_ms - *first_ms < MERGE_WINDOW_MS
         });
-        self.found.sort_by_key(|(_, time_ms)| *time_ms);
+        self.found.sort_erased_by_key(|(_, time_ms)| *time_ms);
         let operations = self
             .found
             .into_iter()

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use consensus::{GroupId, Index, NodeId};
+use erased::SortErased as _;
 use messaging::catalog::{CATALOG, Catalog, Placement};
 
 use super::cursor::{Cursor, LogPosition};
@@ -74,7 +75,7 @@ impl<'a> SourceSelector<'a> {
         if self.is_deleted(group) && self.is_fully_pinned && !is_compacted {
             return Self::plan_deleted(&replicas, position.index);
         }
-        replicas.sort_by_key(|(node, applied)| {
+        replicas.sort_erased_by_key(|(node, applied)| {
             let bonus = if *node == self.me { MAX_LOCAL_LAG } else { 0 };
             Reverse(applied.0 + bonus)
         });

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use consensus::{GroupId, Index, NodeId};
-use futures_util::future::join_all;
+use erased::join_all;
 use messaging::catalog::{CATALOG, Catalog};
 use serde::{Deserialize, Serialize};
 

@@ -15,7 +15,7 @@ use api::copy_progress::CopyStatus;
 use chassis::Context;
 use chassis::copy_progress::{self, CopyReport};
 use consensus::{GroupId, NodeId};
-use futures_util::future::join_all;
+use erased::{boxed, join_all};
 use messaging::catalog::{CATALOG, Catalog};
 use raft_node::GroupCopy;
 
@@ -32,6 +32,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ClusterAdmin {
     /// Collects the copies of all brokers that respond.
+    #[boxed]
     pub async fn copies(&self, catalog: &Catalog) -> ClusterCopies {
         let brokers: Vec<NodeId> = catalog.brokers().keys().copied().collect();
         let mut replies = self.query_copies(&brokers, &CopiesQuery::default()).await;

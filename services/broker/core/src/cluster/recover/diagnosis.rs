@@ -4,6 +4,7 @@
 //! every remaining broker with a replica has responded. Any of them may have the newest log.
 
 use consensus::{Membership, NodeId, VoteResult};
+use erased::SortErased as _;
 
 use crate::cluster::recover_replica::ReplicaState;
 
@@ -171,7 +172,7 @@ pub(super) fn describe(findings: &[ReplicaFinding], name_of: &dyn Fn(NodeId) -> 
         }
     };
     let mut descriptions: Vec<String> = findings.iter().map(describe_one).collect();
-    descriptions.sort();
+    descriptions.sort_erased();
     descriptions.join(", ")
 }
 

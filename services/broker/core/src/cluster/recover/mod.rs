@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use api::broker::{RecoverRequest, RecoveryReport, UnrecoveredGroup};
 use consensus::{GroupId, NodeId};
+use erased::boxed;
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand, Placement};
 use messaging::skip::SkipIds;
 use raft_node::{MemberError, MemberRequest};
@@ -76,6 +77,7 @@ struct Recovery<'a> {
 
 impl ClusterAdmin {
     /// Removes the brokers that `request` declares lost, and recovers the groups without a quorum.
+    #[boxed]
     pub async fn recover(
         &self,
         request: &RecoverRequest,

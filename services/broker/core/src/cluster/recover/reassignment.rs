@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use consensus::{GroupId, NodeId};
+use erased::SortErased as _;
 use messaging::catalog::{CatalogCommand, CatalogRejection, Placement};
 use tokio::time::Instant;
 
@@ -125,7 +126,7 @@ impl Reassignment<'_> {
     async fn drop_other_replicas(&self, survivor: NodeId) -> Result<(), GroupError> {
         let placement = self.placement().await?;
         let mut others: Vec<NodeId> = placement.nodes().filter(|node| *node != survivor).collect();
-        others.sort_by_key(|node| {
+        others.sort_erased_by_key(|node| {
             self.findings.iter().any(|finding| finding.node == *node && finding.health.has_failed())
         });
         for node in others {

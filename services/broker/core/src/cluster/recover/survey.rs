@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use consensus::{GroupId, NodeId};
-use futures_util::future::join_all;
+use erased::join_all;
 use futures_util::{StreamExt as _, stream};
 use messaging::catalog::{Catalog, Placement};
 use tokio::time::Instant;

@@ -30,6 +30,7 @@ use api::problem::Code;
 use chassis::problem::{Problem, chain};
 use client::TlsConfig;
 use consensus::NodeId;
+use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use http::Request;
 use telemetry::metrics::Registry;
@@ -135,7 +136,7 @@ impl Links {
     pub(crate) fn start(self: &Arc<Self>) {
         self.refresh_peers();
         let links = self.clone();
-        self.local.tasks.spawn(async move {
+        self.local.tasks.spawn_erased(async move {
             let end_startup = async {
                 sleep(STARTUP_TIMEOUT).await;
                 links.peers.mark_started();
@@ -168,7 +169,7 @@ impl Links {
                 metrics: Arc::new(self.metrics.peer(node)),
             });
             let connector = Connector { links: self.clone(), peer: peer.clone(), accepted };
-            self.local.tasks.spawn(connector.run());
+            self.local.tasks.spawn_erased(connector.run());
             peer
         });
     }
@@ -183,7 +184,7 @@ impl Links {
         };
         let upgrade = hyper::upgrade::on(&mut request);
         let links = self.clone();
-        self.local.tasks.spawn(async move {
+        self.local.tasks.spawn_erased(async move {
             match peer.stop.run_until_cancelled(links.local.greet(from, upgrade)).await {
                 // If the queue is full, the connection closes and the peer dials again.
                 Some(Ok(connection)) => drop(peer.accepted.try_send(connection)),

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chassis::jobs::Job;
 use chassis::operation_span::OperationSpan;
-use futures_util::future::join_all;
+use erased::join_all;
 use messaging::ids::{Millis, Name};
 use messaging::relocation::{self, Candidates, DiskSpace, MessageStore, Pass, Relocation};
 use telemetry::metrics::{Counter, Registry};

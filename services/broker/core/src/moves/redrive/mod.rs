@@ -11,6 +11,7 @@ pub(crate) mod task;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use erased::boxed;
 use messaging::ids::{InvalidName, MessageId, Name, RequestId};
 use messaging::queue::QueuedMessage;
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,7 @@ pub(crate) type Reserved = (MessageId, u32, QueuedMessage);
 
 impl Queues {
     /// Moves dead letters synchronously, as [`Self::redrive_plan`] selects them.
+    #[boxed]
     pub async fn redrive(
         &self,
         queue: &Name,

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use erased::boxed;
 use futures_util::future::BoxFuture;
 use messaging::ids::{Name, RequestId};
 use messaging::queue::{MoveOrder, MoveTask, QueueCommand, QueueReply, Source};
@@ -28,6 +29,7 @@ pub(crate) enum RedriveTaskRequest {
 
 impl Queues {
     /// Starts a task that moves messages out of `from`.
+    #[boxed]
     pub async fn start_redrive_task(
         &self,
         from: &Name,
@@ -46,6 +48,7 @@ impl Queues {
     }
 
     /// Cancels a task. Messages that it has moved stay in their destination.
+    #[boxed]
     pub async fn cancel_redrive_task(
         &self,
         from: &Name,

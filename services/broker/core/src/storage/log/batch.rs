@@ -6,7 +6,7 @@ use messaging::partition::RetainedRecord;
 use raft_node::Group;
 
 use super::messages::{Collecting, MessageCollector};
-use super::{Locations, PartitionMessage, RedrivenMessages, Selection, read_published};
+use super::{Locations, PartitionMessage, RedrivenMessages, Selection, Selector, read_published};
 use crate::error::LogError;
 use crate::storage::state_machine::PartitionMachine;
 
@@ -39,7 +39,8 @@ impl Batch {
         if !self.is_truncated
             && let Some(locations) = redriven.locations()
         {
-            let mut more = Box::pin(read_batch(group, &locations, |_| Selection::Take)).await?;
+            let mut more =
+                Box::pin(read_batch(group, &locations, &mut |_| Selection::Take)).await?;
             self.messages.append(&mut more.messages);
             self.is_truncated = more.is_truncated;
         }
@@ -84,7 +85,7 @@ pub(crate) fn reserve_fitting<T>(
 pub(crate) async fn read_batch(
     group: &Group<PartitionMachine>,
     locations: &Locations,
-    select: impl FnMut(u64) -> Selection,
+    select: Selector<'_>,
 ) -> Result<Batch, LogError> {
     let spans = match locations {
         Locations::Spans(spans) => spans,
@@ -111,7 +112,7 @@ pub(crate) async fn read_batch(
 async fn read_single(
     group: &Group<PartitionMachine>,
     records: &[(u64, RetainedRecord)],
-    mut select: impl FnMut(u64) -> Selection,
+    select: Selector<'_>,
     charge: &mut Charge,
 ) -> Result<Batch, LogError> {
     let mut selected: Vec<_> =
@@ -121,11 +122,12 @@ async fn read_single(
     let unread = selected.split_off(count.min(selected.len()));
     let bytes = selected.iter().map(|(_, record)| record.size.total()).sum();
     charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
-    let messages = read_published(group, &Locations::Single(selected), |_| Selection::Take).await?;
+    let messages =
+        read_published(group, &Locations::Single(selected), &mut |_| Selection::Take).await?;
     if messages.is_empty() && is_truncated {
         // Compaction removed them all, and an empty batch would mean that none follow.
         let messages =
-            read_published(group, &Locations::Single(unread), |_| Selection::Take).await?;
+            read_published(group, &Locations::Single(unread), &mut |_| Selection::Take).await?;
         return Ok(Batch { messages, is_truncated: false });
     }
     Ok(Batch { messages, is_truncated })

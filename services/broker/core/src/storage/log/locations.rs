@@ -10,7 +10,7 @@ use messaging::ids::{Millis, Offset};
 use messaging::partition::{RetainedRecord, Span};
 use raft_node::Group;
 
-use super::{MAX_RESPONSE_BYTES, PartitionMessage, Selection, read_spans, redriven};
+use super::{MAX_RESPONSE_BYTES, PartitionMessage, Selection, Selector, read_spans, redriven};
 use crate::error::LogError;
 use crate::storage::state_machine::PartitionMachine;
 
@@ -109,7 +109,7 @@ impl Locations {
 pub(crate) async fn read_published(
     group: &Group<PartitionMachine>,
     locations: &Locations,
-    mut select: impl FnMut(u64) -> Selection,
+    select: Selector<'_>,
 ) -> Result<Vec<PartitionMessage>, LogError> {
     let single = match locations {
         Locations::Spans(spans) => return read_spans(group, spans, select).await,
@@ -138,7 +138,7 @@ pub(crate) async fn published_at(
         return Ok(Some(span.first_ms));
     }
     let mut is_found = false;
-    let found = read_published(group, locations, |candidate| {
+    let mut select = |candidate| {
         if candidate < offset {
             return Selection::Skip;
         }
@@ -147,7 +147,8 @@ pub(crate) async fn published_at(
         }
         is_found = true;
         Selection::Take
-    });
+    };
+    let found = read_published(group, locations, &mut select);
     Ok(found.await?.first().map(|message| message.at_ms))
 }
 
@@ -189,12 +190,12 @@ async fn read_relocated(
         let (current, span) = group.local(look_up).await?;
         // The partition was converted after the lookup.
         if let Some(span) = span.filter(|span| span.first.0 <= offset) {
-            let select = |candidate: u64| match candidate.cmp(&offset) {
+            let mut select = |candidate: u64| match candidate.cmp(&offset) {
                 Ordering::Less => Selection::Skip,
                 Ordering::Equal => Selection::Take,
                 Ordering::Greater => Selection::Stop,
             };
-            return Ok(read_spans(group, &[span], select).await?.pop());
+            return Ok(read_spans(group, &[span], &mut select).await?.pop());
         }
         let Some(location) = current.filter(|location| location.index != missing) else {
             return Ok(None);
@@ -279,7 +280,8 @@ mod tests {
     async fn read(node: &Incarnation) -> BTreeMap<String, Bytes> {
         let query = |machine: &PartitionMachine| Locations::page(machine, 0, usize::MAX).locations;
         let locations = node.group.query(query).await.unwrap();
-        let messages = read_published(&node.group, &locations, |_| Selection::Take).await.unwrap();
+        let messages =
+            read_published(&node.group, &locations, &mut |_| Selection::Take).await.unwrap();
         let of =
             |message: PartitionMessage| (message.record.envelope.key.unwrap(), message.record.body);
         messages.into_iter().map(of).collect()

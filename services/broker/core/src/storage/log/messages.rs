@@ -11,7 +11,7 @@ use messaging::partition::{BatchFormat, BatchInfo, Chunk, Content};
 use raft_node::Group;
 
 use super::chunks::{ChunkReader, EntryChunks};
-use super::{PartitionMessage, Selection, record_bytes};
+use super::{PartitionMessage, Selection, Selector, record_bytes};
 use crate::encoding::kafka::envelope;
 use crate::encoding::packed;
 use crate::error::LogError;
@@ -73,8 +73,8 @@ pub(crate) enum Collecting {
 }
 
 /// Collects the messages that `select` takes, oldest first.
-pub(crate) struct MessageCollector<S> {
-    select: S,
+pub(crate) struct MessageCollector<'a> {
+    select: Selector<'a>,
     pub(crate) messages: Vec<PartitionMessage>,
     /// The memory that the messages keep in use.
     bytes: u64,
@@ -82,9 +82,9 @@ pub(crate) struct MessageCollector<S> {
     charge: Charge,
 }
 
-impl<S: FnMut(u64) -> Selection> MessageCollector<S> {
+impl<'a> MessageCollector<'a> {
     /// The collector is full when its messages take about `max_bytes` of memory.
-    pub(crate) fn new(select: S, max_bytes: u64) -> Self {
+    pub(crate) fn new(select: Selector<'a>, max_bytes: u64) -> Self {
         Self { select, messages: Vec::new(), bytes: 0, max_bytes, charge: Charge::current() }
     }
 

@@ -48,12 +48,15 @@ pub(crate) struct LogCursor {
     pub(crate) at_ms: Millis,
 }
 
+/// Decides by its offset whether a read returns a message.
+pub(crate) type Selector<'a> = &'a mut (dyn FnMut(u64) -> Selection + Send);
+
 /// Reads the messages of `spans` that `select` takes, oldest first. Messages that retention has
 /// removed in the meantime are omitted.
 async fn read_spans(
     group: &Group<PartitionMachine>,
     spans: &[Span],
-    select: impl FnMut(u64) -> Selection,
+    select: Selector<'_>,
 ) -> Result<Vec<PartitionMessage>, LogError> {
     let mut collector = MessageCollector::new(select, u64::MAX);
     for span in spans {
@@ -73,7 +76,8 @@ pub(crate) async fn read_next(
 ) -> Result<(Vec<PartitionMessage>, LogCursor), LogError> {
     let offsets = from.offset..span.end();
     let mut reader = ChunkReader::new(group, offsets.clone()).resuming(from);
-    let mut collector = MessageCollector::new(|_| Selection::Take, bytes as u64);
+    let mut take_all = |_| Selection::Take;
+    let mut collector = MessageCollector::new(&mut take_all, bytes as u64);
     let mut next = from;
     while let Some(entry) = reader.next().await? {
         if collector.add_entry(&entry, &offsets).await? != Collecting::More {
@@ -201,7 +205,7 @@ mod tests {
         let query = |machine: &PartitionMachine| machine.state.spans().from(Offset(0), 9);
         let spans = second.group.query(query).await.unwrap();
         assert_eq!(spans.len(), 1);
-        let found = read_spans(&second.group, &spans, |_| Selection::Take).await.unwrap();
+        let found = read_spans(&second.group, &spans, &mut |_| Selection::Take).await.unwrap();
         let offsets: Vec<_> = found.iter().map(|message| message.offset).collect();
         assert_eq!(offsets, [0, 1, 2]);
         second.end().await;

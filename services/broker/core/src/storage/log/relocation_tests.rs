@@ -87,7 +87,7 @@ async fn outdated_locations_in_partition_yield_surviving_messages() {
         let trim = entry(&PartitionCommand::Trim);
         relocate(group, |machine| MessageStore::Partition(&machine.state), old, trim).await;
 
-        let messages = read_published(group, &outdated, |_| Selection::Take).await.unwrap();
+        let messages = read_published(group, &outdated, &mut |_| Selection::Take).await.unwrap();
         let read: Vec<_> = messages
             .iter()
             .map(|message| (message.offset, message.at_ms, &message.record.body[..]))

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use consensus::GroupId;
+use erased::SpawnErased as _;
 use tokio::sync::watch;
 
 use crate::directory::PartitionHandle;
@@ -64,7 +65,7 @@ impl Fanout {
         tails.insert(id, tail.clone());
 
         let follow = tail::run(self.clone(), partition.clone(), tail.clone());
-        self.router.node.tasks.spawn(follow);
+        self.router.node.tasks.spawn_erased(follow);
         (tail, changes)
     }
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use erased::boxed;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use messaging::config::Start;
@@ -79,6 +80,7 @@ impl TopicSubscriber {
     }
 
     /// Returns the next events. An error ends the subscription.
+    #[boxed]
     pub async fn next(&mut self) -> Result<PartitionEvents, MessageError> {
         loop {
             match self.updates.next().await {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use consensus::{GroupId, Index, NodeId, Term};
-use futures_util::future::join_all;
+use erased::join_all;
 use messaging::catalog::CATALOG;
 use raft_node::Group;
 use serde::{Deserialize, Serialize};

@@ -160,10 +160,10 @@ impl<'a> TimeSearch<'a> {
                 Locations::page(machine, wanted.start, PAGE_MESSAGES).locations
             };
             let locations = self.group.local(locate).await?;
-            let select = |offset| {
+            let mut select = |offset| {
                 if offsets.contains(&offset) { Selection::Take } else { Selection::Skip }
             };
-            let messages = log::read_batch(self.group, &locations, select).await?.messages;
+            let messages = log::read_batch(self.group, &locations, &mut select).await?.messages;
             let Some(last) = messages.last() else { break };
             offsets.start = last.offset + 1;
             for message in &messages {

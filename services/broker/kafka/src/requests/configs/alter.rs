@@ -2,7 +2,7 @@
 
 use api::auth::Role;
 use chassis::wire::CloseReason;
-use futures_util::future::join_all;
+use erased::join_all;
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::alter_configs::{self, AlterConfigsRequest, AlterConfigsResponse};
 use kafka::protocol::apis::incremental_alter_configs::{

@@ -2,7 +2,7 @@
 
 use api::auth::Role;
 use broker_core::directory::{NodeId, is_coordinator_topic, kafka_topic_id};
-use futures_util::future::join_all;
+use erased::join_all;
 use kafka::protocol::Uuid;
 use kafka::protocol::apis::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,

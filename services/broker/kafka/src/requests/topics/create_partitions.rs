@@ -1,7 +1,7 @@
 //! `CreatePartitions`.
 
 use api::auth::Role;
-use futures_util::future::join_all;
+use erased::join_all;
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,

@@ -1,7 +1,7 @@
 //! `DeleteTopics`, by name or by ID.
 
 use api::auth::Role;
-use futures_util::future::join_all;
+use erased::join_all;
 use kafka::protocol::apis::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
 };

@@ -1,0 +1,24 @@
+//! Replacements for large generic functions that are compiled only once.
+//!
+//! This crate is internal to Quartet, so any release may change its items.
+//!
+//! The compiler copies a generic function for each type and closure that it is used with. A copy of
+//! a stable sort, of a Tokio task or of `join_all` takes several KiB, and the programs would have
+//! hundreds of each. These functions erase the caller's types and pass the work to a function that
+//! is not generic. That costs an indirect call or an allocation, so code that runs for every message
+//! keeps the originals.
+
+mod collections;
+mod join;
+mod json;
+mod tasks;
+
+/// Makes an `async fn` return a boxed future.
+///
+/// The body of an ordinary `async fn` is compiled again in each crate that awaits it, together with
+/// everything that it awaits. The body of a boxed one is compiled only in its own crate.
+pub use async_recursion::async_recursion as boxed;
+pub use collections::{InsertEach, SortErased};
+pub use join::join_all;
+pub use json::from_json;
+pub use tasks::{BlockingTask, SpawnErased, spawn_blocking};
