@@ -113,5 +113,5 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Compiles the examples of the guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/guides/client.md")]
+#[doc = include_str!("../../../docs/reference/rust-client.md")]
 struct Guide;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use api::gateway::latest::RouteView;
-use erased::{SortErased as _, boxed, join_all};
 use api::problem::Code;
 use api::replica::{ReplicationStatus, Verification};
 use api::{broker, coordinator};
 use client::Error;
+use erased::{SortErased as _, boxed, join_all};
 use serde::de::DeserializeOwned;
 
 use crate::checks::growth::{StoredData, check_growth};

@@ -41,7 +41,7 @@
 //!   the node fails first, the waiter expires with its lease.
 //! - With authentication, a write is authorized when it is applied, and a read against the snapshot
 //!   that serves it. A handler that does not identify its client has no permissions. See
-//!   `docs/guides/coordinator/etcd-api.md`.
+//!   `docs/protocols/etcd.md`.
 //! - A node runs only as the member that its data directory identifies. A removed member exits, and
 //!   one that has lost its data rejoins as a new learner.
 

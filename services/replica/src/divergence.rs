@@ -3,7 +3,7 @@
 //! The primary periodically logs the digest of its state, and every node compares it with its own
 //! ([`crate::store::apply`]). After a mismatch, the members' digests at one index decide which node
 //! has diverged. That node is quarantined until it has fetched a snapshot from another member.
-//! `docs/guides/replica/failover.md` describes this for operators.
+//! `docs/reference/replica/replication.md` describes this for operators.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

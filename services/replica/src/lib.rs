@@ -36,7 +36,7 @@
 //! **Invariant:** the engine holds only committed entries; the rest is in the overlay.
 //! **Invariant:** readers and slow replicas never wait for or block the driver.
 //!
-//! `TESTING.md` maps known failures of replicated stores to the tests that cover them;
+//! `docs/design/replica-anomalies.md` maps known failures of replicated stores to their tests;
 //! `docs/design/engine.md` explains the choice of fjall.
 
 mod archiving;

@@ -5,7 +5,7 @@
 //!                                             '-> gateway -> bank
 //! ```
 //!
-//! Each role is a process, and any number of each may run. `docs/tutorial.md` sets them up.
+//! Each role is a process, and any number of each may run. `README.md` sets them up.
 //! Messages are delivered at least once, so every handler is idempotent.
 
 use std::time::Duration;

@@ -214,7 +214,7 @@ impl RejectionKind {
         match self {
             Self::ConflictingCluster => {
                 "Stop the node that does not belong here, and keep its data directory. To join it \
-                 to the cluster or to switch clusters, see docs/operations/conflicting-clusters.md."
+                 to the cluster or to switch clusters, see docs/reference/runbooks/conflicting-clusters.md."
             }
             Self::DuplicateName => {
                 "Stop one of the two processes, or give it a unique name with --node."

@@ -20,7 +20,7 @@ pub(crate) fn check_primaries(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Fi
         Finding::error(
             format!("replica group {group} has {} primaries: {}", nodes.len(), nodes.join(", ")),
             "Keep the primary that has your data. Stop the others, and keep their data \
-             directories; see docs/operations/conflicting-clusters.md.",
+             directories; see docs/reference/runbooks/conflicting-clusters.md.",
         )
     };
     groups.into_iter().filter(|(_, nodes)| nodes.len() > 1).map(finding).collect()

@@ -12,12 +12,12 @@ const NOTICES: [Notice; 3] = [
     Notice {
         name: "groups_leaderless",
         remedy: "Start or reconnect a majority of the replicas. If they are lost, see \
-                 docs/operations/majority-loss.md.",
+                 docs/reference/runbooks/majority-loss.md.",
     },
     Notice {
         name: "groups_corrupt",
         remedy: "Check the node's disk. A healthy majority rebuilds the replica; otherwise see \
-                 docs/operations/corruption.md.",
+                 docs/reference/runbooks/corruption.md.",
     },
     Notice {
         name: "groups_under_replicated",

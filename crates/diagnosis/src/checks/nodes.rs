@@ -106,7 +106,7 @@ fn remedy(check: &str) -> &'static str {
         }
         "coordinator_watch" => STALE_REMEDY,
         "damage" => {
-            "Check the disk. If the damage is not repaired, see docs/operations/corruption.md."
+            "Check the disk. If the damage is not repaired, see docs/reference/runbooks/corruption.md."
         }
         "definitions" => {
             "Replace or delete them. GET /v1/routes and GET /v1/methods show the errors."

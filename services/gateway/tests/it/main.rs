@@ -1,6 +1,6 @@
 //! Integration tests of the gateway, with real sockets on the client side and the upstream side.
 //!
-//! A prefix such as `f1_` or `h2_` names the row under "Proxy behavior" in `TESTING.md` that the
+//! A prefix such as `f1_` or `h2_` names the row of `docs/design/proxy-edge-cases.md` that the
 //! test covers.
 
 #![expect(clippy::unwrap_used, reason = "a test helper fails by panicking")]

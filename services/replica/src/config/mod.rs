@@ -67,7 +67,7 @@ pub(crate) struct Replication {
     pub follow: String,
     /// All groups of a sharded store, this one included, in the same order on every node. Each owns
     /// some of the 1,024 hash slots; the first starts with all of them. Empty: this group owns
-    /// every key. See `docs/guides/replica/sharding.md`.
+    /// every key. See `docs/reference/replica/replication.md#sharding`.
     pub groups: Vec<Group>,
     /// Heartbeat interval on an idle replication stream. Heartbeats carry the clock that measures
     /// lag.

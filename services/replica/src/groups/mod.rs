@@ -1,6 +1,6 @@
 //! The replication groups of a sharded store: clients for them, and a cache of their slot tables.
 //!
-//! [`replication::slots`] has the rules, and `docs/guides/replica/sharding.md` is the user guide.
+//! [`replication::slots`] has the rules, and `docs/reference/replica/replication.md#sharding` is the user guide.
 //!
 //! **Invariant:** the cache is used only for routing. A group's own log decides which keys it
 //! serves.

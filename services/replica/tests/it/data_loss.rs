@@ -1,4 +1,5 @@
-//! Data loss and anomaly scenarios known from other systems. See `TESTING.md`.
+//! Data loss and anomaly scenarios known from other systems.
+//! See `docs/design/replica-anomalies.md`.
 
 use std::path::Path;
 

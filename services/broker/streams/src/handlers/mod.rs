@@ -1,5 +1,5 @@
 //! The Durable Streams API (<https://github.com/durable-streams/durable-streams>): byte streams at
-//! `/streams/{path}`. See `docs/guides/broker/durable-streams.md`.
+//! `/streams/{path}`. See `docs/protocols/durable-streams.md`.
 
 mod append;
 mod cors;

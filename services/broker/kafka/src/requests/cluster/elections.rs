@@ -81,7 +81,7 @@ impl Client {
         match (election, self.broker().topics.find_leader(partition).await) {
             (election_type::UNCLEAN, None) => Err(ErrorCode::EligibleLeadersNotAvailable.with(
                 "only a majority of the replicas can elect a leader; if it is lost, see \
-                 docs/operations/majority-loss.md",
+                 docs/reference/runbooks/majority-loss.md",
             )),
             (_, None) => {
                 Err(ErrorCode::PreferredLeaderNotAvailable.with("the partition has no leader"))
