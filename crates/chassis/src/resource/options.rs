@@ -29,17 +29,25 @@ impl WriteOptions {
     /// Reads the options of a request.
     ///
     /// # Errors
-    /// 400 if an option is malformed.
+    /// 400 if an option is malformed, or if a conditional write has an `Idempotency-Key`.
     pub fn of(parts: &Parts) -> Result<Self, Problem> {
         let may_create = parts.method == Method::PUT;
         let if_match = Tags::parse(&parts.headers, &header::IF_MATCH)?;
-        Ok(Self {
+        let options = Self {
             is_dry_run: is_dry_run(parts.uri.query().unwrap_or_default())?,
             may_create,
             // The other methods require the resource to exist anyway.
             if_match: if_match.filter(|tags| may_create || *tags != Tags::Any),
             if_none_match: Tags::parse(&parts.headers, &header::IF_NONE_MATCH)?,
-        })
+        };
+        // The key would let a gateway retry an applied write, whose precondition then fails.
+        let is_conditional = options.if_match.is_some() || options.if_none_match.is_some();
+        if is_conditional && parts.headers.contains_key(api::headers::IDEMPOTENCY_KEY) {
+            let detail = "a conditional write of this resource cannot be retried safely; remove \
+                the Idempotency-Key header";
+            return Err(Problem::new(Code::InvalidRequest, detail));
+        }
+        Ok(options)
     }
 
     /// Returns true if the request must only be validated.
@@ -153,6 +161,21 @@ mod tests {
             assert!(!is_dry_run(query).unwrap(), "{query}");
         }
         assert!(is_dry_run("dry_run=All").is_err());
+    }
+
+    #[test]
+    fn idempotency_key_is_rejected_only_with_precondition() {
+        let options = |headers: &[(&str, &str)]| {
+            let mut request = http::Request::put("/").header("idempotency-key", "k");
+            for (name, value) in headers {
+                request = request.header(*name, *value);
+            }
+            WriteOptions::of(&request.body(()).unwrap().into_parts().0)
+        };
+        assert!(options(&[]).unwrap().is_plain());
+        for precondition in [("if-match", "\"7\""), ("if-none-match", "*")] {
+            assert_eq!(options(&[precondition]).unwrap_err().code(), Code::InvalidRequest);
+        }
     }
 
     #[test]
