@@ -66,11 +66,12 @@ impl Server {
     #[cold]
     pub(crate) fn record_loss(&self, outcome: &Outcome) {
         self.metrics.lost.inc();
+        // `/readyz` needs no token, so the cause has no names.
         let cause = match outcome {
-            Outcome::Rejected(error) => error.to_string(),
-            Outcome::NoExchange(name) => format!("exchange `{name}` does not exist"),
-            Outcome::Internal(name) => format!("exchange `{name}` is internal"),
-            Outcome::Unknown => "the leader of a destination has not responded".to_owned(),
+            Outcome::Rejected(error) => error.code().as_str(),
+            Outcome::NoExchange(_) => "the exchange does not exist",
+            Outcome::Internal(_) => "the exchange is internal",
+            Outcome::Unknown => "the leader of a destination has not responded",
             Outcome::Stored | Outcome::Unroutable => return,
         };
         self.broker.losses.record(&"AMQP publishers without confirms", &cause);

@@ -62,7 +62,8 @@ async fn full_queue_nacks_only_its_excess_and_losses_without_confirms_are_counte
     let readiness = broker.request(HttpMethod::GET, "/readyz?verbose").send().await.unwrap();
     let readiness = readiness.text().await.unwrap();
     let notice = "could not store 1 message of AMQP publishers without confirms";
-    assert!(readiness.contains(notice) && readiness.contains("small"), "{readiness}");
+    assert!(readiness.contains(notice) && readiness.contains("queue-full"), "{readiness}");
+    assert!(!readiness.contains("small"), "{readiness}");
 }
 
 #[tokio::test]

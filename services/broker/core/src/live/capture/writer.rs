@@ -224,7 +224,8 @@ impl CopyReporter {
             Err(failure) => {
                 self.metrics.capture_lost(failure.loss).inc();
                 let source = format_args!("the capture of {}", self.target);
-                self.losses.record(&source, &failure.reason);
+                // The reason can name a token, and `/readyz` needs none.
+                self.losses.record(&source, &failure.code.as_str());
             }
         }
         if let Some(span) = self.span {
