@@ -64,16 +64,6 @@ impl<T: DeserializeOwned> WithUnknownFields<T> {
     }
 }
 
-type Decoder<T> = fn(Value) -> Result<WithUnknownFields<T>, serde_json::Error>;
-
-/// Compiles the largest decoders in this crate, which is optimized for size. Other crates use these
-/// copies, because the function is never inlined.
-#[expect(dead_code, reason = "only the compiler reads it")]
-static SHARED_DECODERS: (
-    Decoder<crate::gateway::latest::RouteSpec>,
-    Decoder<crate::gateway::MethodSpec>,
-) = (WithUnknownFields::from_value, WithUnknownFields::from_value);
-
 impl UnknownField {
     /// Returns the name of the field within its object.
     #[must_use]

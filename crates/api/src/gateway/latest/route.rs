@@ -153,6 +153,14 @@ pub struct RouteList {
     pub refused: BTreeMap<String, String>,
 }
 
+type Decoder<T> = fn(serde_json::Value) -> Result<WithUnknownFields<T>, serde_json::Error>;
+
+/// Compiles the gateway's largest decoders in this crate, which is optimized for size. Other crates use
+/// these copies, because the function is never inlined.
+#[expect(dead_code, reason = "only the compiler reads it")]
+static SHARED_DECODERS: (Decoder<RouteSpec>, Decoder<crate::gateway::MethodSpec>) =
+    (WithUnknownFields::from_value, WithUnknownFields::from_value);
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
