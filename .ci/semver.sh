@@ -13,9 +13,9 @@ rustdoc_json() {
         --manifest-path "$1/Cargo.toml" --target-dir "$2"
 }
 
-# is_internal SOURCE LIBRARY: the library SERVICE_PART is an internal crate in services/SERVICE/PART.
+# is_internal SOURCE LIBRARY: the library is `erased`, or it is SERVICE_PART and in services/SERVICE/PART.
 is_internal() {
-    [ -f "$1/services/${2/_//}/Cargo.toml" ] && [[ $2 == *_* ]]
+    [ "$2" = erased ] || { [ -f "$1/services/${2/_//}/Cargo.toml" ] && [[ $2 == *_* ]]; }
 }
 
 check_semver() {

@@ -21,6 +21,7 @@ step full rustdoc "" "The library docs, with warnings as errors" check_rustdoc
 step full optional-code "" "Compilation of the mutants feature and the storage engine benchmark" check_optional_code
 
 step default build optional:nextest "The programs and the test binaries" scripts/test --build
+step default code-size "" "The budgets for the machine code of the unoptimized programs" check_code_size
 step default demo programs "The demo" scripts/demo --rows 600
 suite_steps default
 step default test "$test_tools" "Rust tests, short fault runs, compatibility, the manual and the tutorial" scripts/test
@@ -28,6 +29,7 @@ step default test "$test_tools" "Rust tests, short fault runs, compatibility, th
 step full systemd "programs systemd" "The systemd units" scripts/check-systemd
 step full manifests "programs kubectl" "The Kubernetes manifests" scripts/check-kubernetes
 step full prometheus "programs prometheus" "Alert rules, scraping and the dashboard's queries" scripts/check-prometheus
+step full release-size "" "The budgets for the machine code of the installed programs" check_release_size
 step full packages "programs optional:gdb" "The tarball and the Debian packages" scripts/test-package --rows 100
 step full optimize "llvm-profdata openssl" "The profile-guided build of a tiny workspace" qa optimize_check
 step full training "programs openssl" "A short run of the training load" qa training --scale 0.02
@@ -64,6 +66,11 @@ check_clippy() {
     rust_component clippy clippy
     cargo clippy --locked --quiet --workspace --all-targets -- -D warnings
 }
+
+# These two measure the build of their own profile, even if QUARTET_BIN names other programs.
+check_code_size() { env -u QUARTET_BIN QUARTET_PROFILE=dev scripts/code-size; }
+
+check_release_size() { env -u QUARTET_BIN QUARTET_PROFILE=release scripts/code-size; }
 
 check_notices() { deploy/notices/generate >/dev/null; }
 
