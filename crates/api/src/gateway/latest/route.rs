@@ -158,7 +158,7 @@ type Decoder<T> = fn(serde_json::Value) -> Result<WithUnknownFields<T>, serde_js
 /// Compiles the gateway's largest decoders in this crate, which is optimized for size. Other crates use
 /// these copies, because the function is never inlined.
 #[expect(dead_code, reason = "only the compiler reads it")]
-static SHARED_DECODERS: (Decoder<RouteSpec>, Decoder<crate::gateway::MethodSpec>) =
+static SHARED_DECODERS: (Decoder<RouteSpec>, Decoder<gateway::MethodSpec>) =
     (WithUnknownFields::from_value, WithUnknownFields::from_value);
 
 #[cfg(test)]
