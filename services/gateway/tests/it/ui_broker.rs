@@ -49,7 +49,8 @@ async fn thousands_of_queues_are_sorted_by_depth_across_pages() {
     const QUEUES: u64 = 2_000;
     // Each depth occurs twice, in no relation to the names.
     let depth = |number: u64| number * 7_919 % (QUEUES / 2);
-    let queues: Vec<_> = (0..QUEUES).map(|it| queue(&format!("q{it}"), depth(it))).collect();
+    let queues: Vec<_> =
+        (0..QUEUES).map(|number| queue(&format!("q{number}"), depth(number))).collect();
     let list = json!({ "queues": queues });
     let backend = broker(move |target| (target == "/v1/queues").then(|| list.clone())).await;
     let gateway = gateway(&[&backend]).await;

@@ -73,7 +73,8 @@ impl Fixture {
     /// Returns the paths of the `DELETE` requests so far.
     fn deleted(&self) -> Vec<String> {
         let received = self.backend.received();
-        let targets = received.iter().filter_map(|it| it.request_line().strip_prefix("DELETE "));
+        let targets =
+            received.iter().filter_map(|request| request.request_line().strip_prefix("DELETE "));
         targets.map(|target| target.trim_end_matches(" HTTP/1.1").to_owned()).collect()
     }
 }
@@ -92,7 +93,7 @@ async fn confirmed_deletion_reaches_service_with_users_token() {
     }
     assert_eq!(fixture.deleted(), RESOURCES.map(|(_, path)| path));
     let received = fixture.backend.received();
-    for request in received.iter().filter(|it| it.request_line().starts_with("DELETE")) {
+    for request in received.iter().filter(|request| request.request_line().starts_with("DELETE")) {
         assert_eq!(request.header("authorization"), ["Bearer admin"]);
     }
     let rejected = delete(&fixture.gateway, "admin", "kind=queue&name=dead").send().await.unwrap();

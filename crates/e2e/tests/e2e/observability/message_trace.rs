@@ -195,12 +195,12 @@ async fn dead_letter_and_redrive_continue_trace_of_amqp_message() {
     brokers.call(Method::PUT, "/v1/queues/dead", json!({})).await;
     brokers.call(Method::PUT, "/v1/queues/jobs", json!({ "dead_letter": "dead" })).await;
     let binding = json!({ "destination_type": "queue", "destination": "jobs" });
-    brokers.call(Method::PUT, "/v1/exchanges/work", json!({ "type": "fanout" })).await;
-    brokers.call(Method::POST, "/v1/exchanges/work/bindings", binding).await;
+    brokers.call(Method::PUT, "/v1/exchanges/workers", json!({ "type": "fanout" })).await;
+    brokers.call(Method::POST, "/v1/exchanges/workers/bindings", binding).await;
     let mut client = AmqpClient::connect(brokers.target("amqp", 0), BUSY).await;
     let mut properties = Properties::default();
     properties.headers = Some(FieldTable::new().with("traceparent", SAMPLED));
-    let publish = BasicPublish { exchange: "work".into(), ..BasicPublish::default() };
+    let publish = BasicPublish { exchange: "workers".into(), ..BasicPublish::default() };
     client.publish_with(publish, &properties, "job").await;
     client.call(BasicGet { queue: "jobs".into(), no_ack: false }).await;
     client.send(BasicReject { delivery_tag: 1, requeue: false }).await;
@@ -215,7 +215,7 @@ async fn dead_letter_and_redrive_continue_trace_of_amqp_message() {
 
     let traces = brokers.stop().await;
     let expected = "\
-publish work
+publish workers
   dead-letter dead
     redrive jobs
       receive jobs

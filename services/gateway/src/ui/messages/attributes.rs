@@ -52,11 +52,15 @@ impl DecodedAttributes {
         let mut decoded = Self::default();
         // An encoded list has all headers, and the simple ones are also attributes.
         let mut covered = BTreeSet::new();
-        if let Some(properties) = attributes.get(AMQP_PROPERTIES).and_then(|it| amqp::decode(it)) {
+        if let Some(properties) =
+            attributes.get(AMQP_PROPERTIES).and_then(|encoded| amqp::decode(encoded))
+        {
             decoded.add_amqp(&properties);
             covered.insert(AMQP_PROPERTIES.to_owned());
         }
-        if let Some(headers) = attributes.get(KAFKA_HEADERS).and_then(|it| kafka_headers(it)) {
+        if let Some(headers) =
+            attributes.get(KAFKA_HEADERS).and_then(|encoded| kafka_headers(encoded))
+        {
             decoded.headers.extend(headers);
             covered.insert(KAFKA_HEADERS.to_owned());
         }
