@@ -4,11 +4,10 @@ use std::error::Error;
 use std::time::Duration;
 
 use http::StatusCode;
-use opentelemetry_otlp::Protocol;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
 use tonic::Code;
 
-use crate::settings::OtlpConfig;
+use crate::settings::{OtlpConfig, Protocol};
 
 const JAEGER_UI_PORT: u16 = 16686;
 const GRPC_PORT: u16 = 4317;

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use flate2::write::GzEncoder;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderValue, StatusCode};
-use opentelemetry_otlp::Protocol;
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
 };
@@ -18,7 +17,7 @@ use serde_json::{Map, Value};
 use super::BoxError;
 use super::failure::{Cause, Failure, Outcome, Retry, with_causes};
 use super::tls::TlsSettings;
-use crate::settings::{Endpoint, OtlpConfig};
+use crate::settings::{Endpoint, OtlpConfig, Protocol};
 
 /// A larger response is not an OTLP response.
 const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use opentelemetry_otlp::Protocol;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
 use opentelemetry_sdk::Resource;
 use tokio::runtime::Handle;
@@ -18,7 +17,7 @@ use super::http::HttpTransport;
 use super::request::RequestTemplate;
 use super::tls::TlsSettings;
 use crate::mutex::lock;
-use crate::settings::OtlpConfig;
+use crate::settings::{OtlpConfig, Protocol};
 
 const MAX_RETRIES: u32 = 3;
 /// The delay before the first retry, which doubles with each retry, and the largest jitter.

@@ -19,7 +19,7 @@ use tracing_subscriber::filter::LevelFilter;
 pub(crate) use self::endpoint::Endpoint;
 pub use self::endpoint::redact_url;
 use self::env::Env;
-pub(crate) use self::otlp::{Batching, MAX_QUEUE_BYTES, OtlpConfig, PemFile, TlsFiles};
+pub(crate) use self::otlp::{Batching, MAX_QUEUE_BYTES, OtlpConfig, PemFile, Protocol, TlsFiles};
 use crate::metrics::Exemplars;
 use crate::trace::{Propagators, Sampler};
 

@@ -4,7 +4,6 @@ use std::fmt;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use opentelemetry_otlp::Protocol;
 use percent_encoding::percent_decode_str;
 
 use super::env::Env;
@@ -26,6 +25,14 @@ const DEFAULT_SCHEDULE_DELAY: Duration = Duration::from_secs(5);
 const MIN_SCHEDULE_DELAY: Duration = Duration::from_millis(1);
 const DEFAULT_OTLP_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_BSP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The transport and the encoding of export requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    HttpBinary,
+    HttpJson,
+    Grpc,
+}
 
 const PROTOCOLS: [(&str, Protocol); 3] = [
     ("http/protobuf", Protocol::HttpBinary),
