@@ -605,7 +605,7 @@ groups:
           description: It is still storing a base, or the storage is slower than the writes. Check its log and its bandwidth.
 
       - alert: QuartetArchiverFailing
-        # Retention runs once an hour.
+        # Retention runs once an hour, and every 5 minutes while it fails.
         expr: >
           increase(archiver_failures_total{cause!="retention"}[10m]) > 0
           or increase(archiver_failures_total{cause="retention"}[3h]) > 1.5

@@ -25,7 +25,7 @@ mod target;
 use bytes::Bytes;
 pub use codec::{DecodeError, MAX_MESSAGE_BYTES, decode, encode, read, split};
 pub use replay::{BaseItem, Change, Replay, ReplayError};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 pub use target::{ReplayOptions, Target, format_time};
 
 /// The route that returns a base backup.
@@ -66,13 +66,28 @@ pub struct ChangesRequest {
     pub cursor: Bytes,
     /// The time of the newest recoverable point in the archive, which the service reports to operators.
     pub archived_ms: u64,
+    /// Describes the archiver's failing jobs, such as retention, for operators. It is empty if none fails.
+    #[serde(default, deserialize_with = "appended_text")]
+    pub failure: String,
 }
 
 impl ChangesRequest {
     /// Creates a request for the changes after `cursor`.
     pub const fn new(history: String, cursor: Bytes, archived_ms: u64) -> Self {
-        Self { history, cursor, archived_ms }
+        Self { history, cursor, archived_ms, failure: String::new() }
     }
+
+    /// Sets [`Self::failure`].
+    #[must_use]
+    pub fn with_failure(self, failure: String) -> Self {
+        Self { failure, ..self }
+    }
+}
+
+/// Decodes a last field that older releases omit. Postcard reports the omission as an error.
+#[expect(clippy::unnecessary_wraps, reason = "serde requires this signature")]
+fn appended_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(String::deserialize(deserializer).unwrap_or_default())
 }
 
 /// A unit of a response.

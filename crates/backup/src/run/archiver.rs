@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::base::BaseJob;
 use super::chain::{Chain, Polled};
 use super::lineage::{self, Admission};
-use super::maintenance::{Maintenance, SetDefect};
+use super::maintenance::{Maintenance, Outcome};
 use super::metrics::Metrics;
 use super::source::{ServiceError, Source};
 use crate::catalog::Set;
@@ -34,6 +34,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the archiver looks for a set of another archiver.
 const REFRESH_INTERVAL_MS: u64 = 10_000;
 const MAX_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
+/// The longest interval after a failed run. Operators see the failure until a run succeeds.
+const MAX_MAINTENANCE_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// The longest delays between attempts to take a base, with and without a set that can be extended.
 const MAX_SCHEDULED_BASE_DELAY_MS: u64 = 300_000;
 const MAX_URGENT_BASE_DELAY_MS: u64 = 15_000;
@@ -68,7 +70,11 @@ pub(crate) struct Archiver {
     /// The number of bases that were started since the archiver last needed none.
     base_attempts: u32,
     base_finished_ms: u64,
-    maintenance: JoinSet<Option<SetDefect>>,
+    /// The number of consecutive bases that have failed.
+    base_failures: usize,
+    maintenance: JoinSet<Outcome>,
+    /// The steps that have failed in the last maintenance job.
+    failed_steps: Vec<&'static str>,
     maintained_ms: Option<u64>,
     consecutive_failures: usize,
     consecutive_rejections: usize,
@@ -97,7 +103,9 @@ impl Archiver {
             base: JoinSet::new(),
             base_attempts: 0,
             base_finished_ms: 0,
+            base_failures: 0,
             maintenance: JoinSet::new(),
+            failed_steps: Vec::new(),
             maintained_ms: None,
             consecutive_failures: 0,
             consecutive_rejections: 0,
@@ -161,7 +169,9 @@ impl Archiver {
         if let Some(outcome) = self.base.try_join_next() {
             self.base_finished_ms = now_ms;
             self.refreshed_ms = None;
+            self.base_failures += 1;
             outcome??;
+            self.base_failures = 0;
         }
         if self.refreshed_ms.is_none() {
             self.refresh(now_ms).await?;
@@ -224,8 +234,9 @@ impl Archiver {
 
     /// Stores the next changes, and returns true if more are waiting.
     async fn poll(&mut self, now_ms: u64) -> Result<bool> {
+        let failure = self.describe_failure();
         let Some(current) = &mut self.current else { return Ok(false) };
-        let polled = current.poll(&*self.source, now_ms).await?;
+        let polled = current.poll(&*self.source, failure.clone(), now_ms).await?;
         self.metrics.observe_point(current.end_ms);
         let base_ms = current.manifest.point.time_ms;
         let is_behind = match polled {
@@ -248,7 +259,7 @@ impl Archiver {
         self.previous = self.previous.take().filter(is_needed);
         let Some(previous) = &mut self.previous else { return Ok(is_behind) };
         previous.expire_head();
-        let polled = previous.poll(&*self.source, now_ms).await?;
+        let polled = previous.poll(&*self.source, failure, now_ms).await?;
         self.metrics.observe_point(previous.end_ms);
         match polled {
             Polled::Behind => return Ok(true),
@@ -256,6 +267,17 @@ impl Archiver {
             Polled::Ended(_) | Polled::OtherCluster(_) => self.previous = None,
         }
         Ok(is_behind)
+    }
+
+    /// Names the jobs that fail while the changes continue, or returns an empty text. It omits their
+    /// errors, because the service shows the text without a token.
+    fn describe_failure(&self) -> String {
+        let mut steps = self.failed_steps.clone();
+        // One attempt per endpoint may fail merely because a node is down.
+        if self.base_failures > self.source.endpoint_count() {
+            steps.push("take a base backup");
+        }
+        if steps.is_empty() { String::new() } else { format!("cannot {}", steps.join(" or ")) }
     }
 
     async fn store_last_changes(&mut self) -> Result<()> {
@@ -295,6 +317,7 @@ impl Archiver {
             }
             Some(_) => {
                 self.base_attempts = 0;
+                self.base_failures = 0;
                 return;
             }
         };
@@ -321,14 +344,20 @@ impl Archiver {
     /// Handles the result of the last maintenance job, and starts the next one if it is due.
     fn maintain(&mut self, now_ms: u64) {
         let Some(set) = self.current.as_ref().map(|current| current.manifest.set) else { return };
-        if let Some(Ok(Some(defect))) = self.maintenance.try_join_next()
-            && defect.set == set
-        {
-            self.end_current(defect.bad_file.to_string());
-            return;
+        if let Some(Ok(outcome)) = self.maintenance.try_join_next() {
+            self.failed_steps = outcome.failed_steps;
+            if let Some(defect) = outcome.defect.filter(|defect| defect.set == set) {
+                self.end_current(defect.bad_file.to_string());
+                return;
+            }
         }
+        let max_interval = if self.failed_steps.is_empty() {
+            MAX_MAINTENANCE_INTERVAL
+        } else {
+            MAX_MAINTENANCE_RETRY_INTERVAL
+        };
         let Settings { base_interval, keep, .. } = self.settings;
-        let interval_ms = clock::millis(base_interval.min(keep).min(MAX_MAINTENANCE_INTERVAL));
+        let interval_ms = clock::millis(base_interval.min(keep).min(max_interval));
         let is_due = self.maintained_ms.is_none_or(|last| now_ms.abs_diff(last) >= interval_ms);
         if is_due && self.previous.is_none() && self.maintenance.is_empty() {
             self.maintained_ms = Some(now_ms);

@@ -120,12 +120,19 @@ impl Chain {
         self.head_written_ms = None;
     }
 
-    /// Requests the changes after the last stored batch, and stores them.
+    /// Requests the changes after the last stored batch, and stores them. The request also reports
+    /// `failure` to the service.
     #[tracing::instrument(name = "archive.changes", skip_all, fields(set = self.manifest.set))]
-    pub(super) async fn poll(&mut self, source: &dyn Source, now_ms: u64) -> Result<Polled> {
+    pub(super) async fn poll(
+        &mut self,
+        source: &dyn Source,
+        failure: String,
+        now_ms: u64,
+    ) -> Result<Polled> {
         let cursor = self.tail.checkpoint.cursor.clone();
         let archived_ms = self.metrics.newest_point_ms().unwrap_or_default().max(self.end_ms);
         let request = ChangesRequest::new(self.manifest.history.clone(), cursor, archived_ms);
+        let request = request.with_failure(failure);
         let body = source.post(archive::CHANGES_ROUTE, archive::encode(&request)).await?;
         let mut response = Response::new(body);
         let (start, encoded_start) = response.start().await?;

@@ -24,8 +24,17 @@ pub(super) struct SetDefect {
     pub(super) bad_file: BadFile,
 }
 
+/// The result of one run.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) defect: Option<SetDefect>,
+    /// The steps that have failed, as operators know them.
+    pub(super) failed_steps: Vec<&'static str>,
+}
+
 impl Maintenance {
-    pub(super) async fn run(self) -> Option<SetDefect> {
+    pub(super) async fn run(self) -> Outcome {
+        let mut outcome = Outcome::default();
         match retention::prune(&self.repository, self.keep, self.now_ms, Mode::Delete).await {
             Ok(Pruned { files: 0, .. }) => (),
             Ok(Pruned { sets, files, bytes }) => {
@@ -34,16 +43,19 @@ impl Maintenance {
             Err(error) => {
                 self.metrics.retention_failures.inc();
                 tracing::warn!(error = format!("{error:#}"), "retention failed");
+                outcome.failed_steps.push("apply retention");
             }
         }
         match separate_bad_file(self.check_set().await) {
-            Ok(checked) => checked.err().map(|bad_file| SetDefect { set: self.set, bad_file }),
+            Ok(Ok(())) => (),
+            Ok(Err(bad_file)) => outcome.defect = Some(SetDefect { set: self.set, bad_file }),
             Err(error) => {
                 self.metrics.storage_failures.inc();
                 tracing::warn!(error = format!("{error:#}"), "cannot check the newest set");
-                None
+                outcome.failed_steps.push("check the newest set");
             }
         }
+        outcome
     }
 
     async fn check_set(&self) -> Result<()> {

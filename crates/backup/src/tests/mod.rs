@@ -2,6 +2,7 @@
 
 mod archiving;
 mod damage;
+mod failure_reports;
 mod faults;
 mod fixture;
 mod model_service;

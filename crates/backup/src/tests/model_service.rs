@@ -36,6 +36,9 @@ pub(super) struct State {
     pub(super) are_bases_stalled: bool,
     pub(super) reused_parts: usize,
     pub(super) reported_archived_ms: u64,
+    pub(super) reported_failure: String,
+    /// Requests for a base fail while this is true.
+    pub(super) are_bases_rejected: bool,
 }
 
 #[derive(Default)]
@@ -88,6 +91,7 @@ impl State {
             return vec![self.start(), Frame::NeedsBase("the log was compacted".to_owned())];
         }
         self.reported_archived_ms = request.archived_ms;
+        self.reported_failure.clone_from(&request.failure);
         let mut frames = vec![self.start()];
         for entry in &self.entries[after..] {
             if entry.text.starts_with("purge") {
@@ -111,6 +115,9 @@ fn data(entry: &Entry) -> Frame {
 impl Source for ModelService {
     async fn post(&self, route: &'static str, request: Bytes) -> Result<Body, ServiceError> {
         let is_base = route == archive::BASE_ROUTE;
+        if is_base && self.state().are_bases_rejected {
+            return Err(ServiceError::Failed("overloaded".to_owned()));
+        }
         let frames = if is_base {
             self.state().base(&archive::read(&mut &request[..]).unwrap())
         } else {

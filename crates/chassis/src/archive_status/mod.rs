@@ -3,7 +3,10 @@
 //! A dead archiver exports no metrics, so the node that it polls records the point that each request
 //! reports. The record survives a restart. It is not replicated, because an idle service would then
 //! write to its log for every poll: readers merge the records of all nodes instead.
+//!
+//! The requests also report the archiver's failing jobs, which the node lists as the notice `archiver`.
 
+mod failure;
 mod file;
 mod routes;
 
@@ -18,6 +21,7 @@ use telemetry::metrics::Registry;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::failure::ReportedFailure;
 use crate::clock::Clock;
 use crate::context::Context;
 
@@ -33,6 +37,7 @@ pub struct ArchiveMonitor {
     /// The lock orders the writes of the file.
     path: Arc<Mutex<PathBuf>>,
     clock: Clock,
+    failure: Arc<ReportedFailure>,
 }
 
 impl ArchiveMonitor {
@@ -41,6 +46,8 @@ impl ArchiveMonitor {
     pub fn start<C>(context: &Context<C>, data_dir: &Path) -> Self {
         let monitor = Self::open(data_dir, context.clock.clone());
         monitor.register_metrics(&context.metrics);
+        let failure = Arc::clone(&monitor.failure);
+        context.health.transient_notice("archiver", move || failure.notice());
         let changes = monitor.status.subscribe();
         context.tasks.spawn_erased(monitor.clone().save_changes(changes, context.stop.clone()));
         monitor
@@ -53,7 +60,17 @@ impl ArchiveMonitor {
             tracing::warn!(%path, %error, "cannot read the archive status; the archiver's next request replaces it");
             ArchiveStatus::default()
         });
-        Self { status: watch::Sender::new(status), path: Arc::new(Mutex::new(path)), clock }
+        Self {
+            status: watch::Sender::new(status),
+            path: Arc::new(Mutex::new(path)),
+            failure: Arc::new(ReportedFailure::new(clock.clone())),
+            clock,
+        }
+    }
+
+    /// Records the archiver's description of its failing jobs. An empty text means that none fails.
+    pub fn record_failure(&self, failure: &str) {
+        self.failure.record(failure);
     }
 
     /// Records that an archive of this cluster can be restored until `point_ms`. 0 means no point.

@@ -95,6 +95,7 @@ pub(super) async fn changes(
 ) -> Result<Response, Problem> {
     let request: ChangesRequest = decode_request(&body)?;
     let archived_ms = request.archived_ms;
+    let failure = request.failure.clone();
     let permit = app.inner.backups.admit()?;
     let confirmed_ms = app.coordinator().unix_ms();
     app.coordinator().barrier().await?;
@@ -106,6 +107,7 @@ pub(super) async fn changes(
     if let [.., Frame::Checkpoint(checkpoint), Frame::End] = &frames[..] {
         trace::archive("archive changes", checkpoint);
         monitor.record(archived_ms);
+        monitor.record_failure(&failure);
     }
     Ok(respond(stream::iter(frames).map(move |frame| {
         // The permit limits the memory of the batches that clients have yet to read.

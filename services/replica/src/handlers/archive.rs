@@ -94,6 +94,7 @@ pub(super) async fn changes(
 ) -> Result<Response> {
     let request: ChangesRequest = decode_request(&body)?;
     let archived_ms = request.archived_ms;
+    let failure = request.failure.clone();
     let export = Export { call: Call::new(&replica, &parts), body, changes: Some(request) };
     let frames = export.frames("ARCHIVE CHANGES").await?;
     // Only the node that merges the groups checks that the archive has this store's history.
@@ -103,6 +104,7 @@ pub(super) async fn changes(
     let frames = frames.inspect(move |frame| {
         if matches!(frame, Ok(Frame::Checkpoint(_))) {
             monitor.record(archived_ms);
+            monitor.record_failure(&failure);
         }
     });
     Ok(respond(frames.boxed()))

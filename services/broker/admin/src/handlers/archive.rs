@@ -75,6 +75,7 @@ async fn changes(
     let start = frames.first().and_then(|frame| decode(frame.clone()).ok());
     if matches!(start, Some(Frame::Start(start)) if start.history == request.history) {
         monitor.record(request.archived_ms);
+        monitor.record_failure(&request.failure);
     }
     Ok(respond(Body::from_stream(stream::iter(frames.into_iter().map(Ok::<_, Infallible>)))))
 }
