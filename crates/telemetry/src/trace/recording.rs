@@ -1,8 +1,8 @@
 //! A span that is being recorded, at either level of detail.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use opentelemetry::trace::{SpanKind, Status, TraceFlags, TraceState};
@@ -32,6 +32,8 @@ pub(crate) struct Recording {
     /// Only that of the topmost span is used.
     retention: Retention,
     has_failed: AtomicBool,
+    /// The end of the span's work, if the span stays open for longer.
+    backdated_end: OnceLock<Instant>,
 }
 
 impl Recording {
@@ -40,7 +42,13 @@ impl Recording {
         let local_parent = if *kind == SpanKind::Server { None } else { parent.recording.as_ref() };
         let request =
             local_parent.map(|parent| Arc::clone(parent.request.as_ref().unwrap_or(parent)));
-        Self { backend, request, retention: Retention::new(fate), has_failed: false.into() }
+        Self {
+            backend,
+            request,
+            retention: Retention::new(fate),
+            has_failed: false.into(),
+            backdated_end: OnceLock::new(),
+        }
     }
 
     /// Wraps a span that an application's tracer has started in `context`.
@@ -152,6 +160,10 @@ impl Recording {
         }
     }
 
+    pub(super) fn backdate_end(&self, end: Instant) {
+        self.backdated_end.get_or_init(|| end);
+    }
+
     /// Ends the span. Its request decides whether it is exported.
     pub(super) fn end(self: &Arc<Self>) {
         match &self.request {
@@ -162,6 +174,7 @@ impl Recording {
 
     /// Exports a span that has ended at `ended`, or else now.
     pub(super) fn export(&self, ended: Option<Instant>) {
+        let ended = self.backdated_end.get().copied().or(ended);
         match &self.backend {
             Backend::Sdk(span) => span.finish(ended),
             Backend::Compact(span) => span.finish(ended.unwrap_or_else(now)),

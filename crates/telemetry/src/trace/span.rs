@@ -386,6 +386,14 @@ impl ActiveSpan {
         }
     }
 
+    /// Sets the end time of a span that stays open after its work, for example to receive links. Only
+    /// the first call has an effect.
+    pub fn backdate_end(&mut self, end: Instant) {
+        if let Some(recording) = self.recording() {
+            recording.backdate_end(end);
+        }
+    }
+
     /// Ends the span, as dropping it does.
     pub fn end(self) {}
 }

@@ -69,6 +69,17 @@ fn status_message(span: &OtlpSpan) -> &str {
 }
 
 #[test]
+fn backdated_span_ends_at_given_time() {
+    let sink = Sink::install();
+    let end = now();
+    let mut span = Span::internal("ack").started_at(end - Duration::from_millis(5)).start();
+    span.backdate_end(end);
+    span.end();
+    let [span] = sink.take();
+    assert_eq!(span.end_time_unix_nano - span.start_time_unix_nano, 5_000_000);
+}
+
+#[test]
 fn only_operation_gives_its_attributes_and_links_to_request_span() {
     let sink = Sink::install();
     let message = TraceContext::random();
