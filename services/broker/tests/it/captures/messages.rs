@@ -2,6 +2,7 @@
 
 use reqwest::Method;
 use serde_json::json;
+use telemetry::trace::TraceContext;
 use testkit::eventually;
 
 use super::{payloads, request, request_path, start_capturing};
@@ -22,6 +23,22 @@ async fn metric(broker: &Broker, name: &str, labels: &[&str]) -> f64 {
     line.unwrap_or_else(|| panic!("{name}")).rsplit(' ').next().unwrap().parse().unwrap()
 }
 
+/// Checks the `traceparent` of a captured message. It is the publisher's unless the capture has recorded
+/// a span, as it does once any test of this process has turned tracing on.
+async fn assert_continues_trace(stored: &str, published: &str) {
+    if stored == published {
+        return;
+    }
+    let stored: TraceContext = stored.parse().unwrap();
+    let published: TraceContext = published.parse().unwrap();
+    let recorder = telemetry::testing::record();
+    eventually("the message names the span of its capture", async || {
+        let spans = recorder.trace(published.trace_id);
+        spans.iter().any(|span| span.name == "capture t" && span.context == stored)
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn request_is_acknowledged_with_position_of_stored_message() {
     let broker = start_capturing(&[("topics/t", "orders.>"), ("queues/q", "jobs.*")]).await;
@@ -33,8 +50,9 @@ async fn request_is_acknowledged_with_position_of_stored_message() {
     let message = &broker.get(READ).await["messages"][0];
     assert_eq!(message["key"], "orders.eu.new");
     assert_eq!(message["data"], json!([7]));
-    let attributes =
-        json!({ "subject": "orders.eu.new", "Tenant": "acme", "traceparent": traceparent });
+    let stored = message["attributes"]["traceparent"].as_str().unwrap();
+    assert_continues_trace(stored, traceparent).await;
+    let attributes = json!({ "subject": "orders.eu.new", "Tenant": "acme", "traceparent": stored });
     assert_eq!(message["attributes"], attributes);
 
     assert_eq!(request(&broker, "jobs.a", &[], "job").await, json!({ "stream": "q", "seq": 1 }));
