@@ -32,7 +32,7 @@ use crate::storage_limits::StorageLimiter;
 use crate::streams::Streams;
 use crate::subscriptions::Subscriptions;
 use crate::topics::Topics;
-use crate::trace::MessageTracer;
+use crate::trace::{LateLookups, MessageTracer};
 use crate::transactions::Transactions;
 use crate::webhooks::Webhooks;
 
@@ -91,9 +91,9 @@ impl Broker {
             storage_limiter.clone(),
             &context.metrics,
         ));
-        let losses = RecentLosses::register(&context.health, &context.clock);
+        let losses = node.losses.clone();
         let captures = Captures::start(&node, exchanges.clone(), losses.clone(), &context.metrics);
-        let live = Hub::new(context, node.id(), captures.clone());
+        let live = Hub::new(context, node.id(), captures.clone(), losses.clone());
         let (live_links, direct_replies) = new_links(context, &router, live.clone());
         let consumer_groups =
             ConsumerGroups::new(&router, catalog.clone(), &config.consumer_groups);
@@ -186,7 +186,9 @@ fn new_router(context: &Context<Settings>, member: &Member, activity: Activity) 
         time: member.time.clone(),
         tasks: context.tasks.clone(),
         jobs: Jobs::new(context),
+        losses: RecentLosses::register(&context.health, &context.clock),
         tracer: MessageTracer::new(config.base.telemetry.messaging.clone()),
+        late_lookups: LateLookups::new(context.tasks.clone()),
         progress: context.progress().clone(),
         draining: context.draining.clone(),
         stop: context.stop.clone(),

@@ -23,10 +23,11 @@ use tokio_util::task::TaskTracker;
 use crate::directory::Directory;
 use crate::encoding::timestamp::rfc3339;
 use crate::error::{AdminError, LogError, NotFound};
+use crate::losses::RecentLosses;
 use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
-use crate::trace::MessageTracer;
+use crate::trace::{LateLookups, MessageTracer};
 
 /// Maximum time to wait for this broker to apply a catalog revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,7 +61,9 @@ pub struct Node {
     pub(crate) time: Time,
     pub tasks: TaskTracker,
     pub(crate) jobs: Jobs,
+    pub(crate) losses: Arc<RecentLosses>,
     pub tracer: MessageTracer,
+    pub late_lookups: LateLookups,
     /// The stall state, on which client streams and long polls end.
     pub progress: Progress,
     /// Cancelled when the graceful shutdown starts.

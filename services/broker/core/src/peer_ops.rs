@@ -1,5 +1,6 @@
 //! The dispatch table of the peer RPC: maps each [`OpKind`] to the feature that executes it.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use api::problem::Code;
@@ -37,6 +38,7 @@ use crate::subscriptions::stats::SubscriptionStatsQuery;
 use crate::topics::batches;
 use crate::topics::producer_horizon::ProducerHorizonQuery;
 use crate::topics::stats::PartitionStatsQuery;
+use crate::trace::PendingSpan;
 use crate::transactions::{self, TransactionCall};
 use crate::webhooks::{self, Endpoints};
 use crate::{consumers, queues, request_reply, sessions, streams, subscriptions, topics, trace};
@@ -218,10 +220,9 @@ impl PeerOps {
         let lookup = span
             .recorded()
             .and_then(|_| H::find(&node.directory(), group).and_then(|on| op.links(node, &on)));
-        let execute = span.instrument(self.router.serve(group, op));
-        let (links, outcome) = span_links::alongside(Vec::from_iter(lookup), execute).await;
-        span_links::link(&mut span, links);
-        trace::finish_peer_call(span, &outcome);
+        let mut span = PendingSpan::new(span, lookup.and_then(|read| span_links::hops(vec![read])));
+        let outcome = span.run(pin!(self.router.serve(group, op))).await;
+        span.finish_peer_call(&node.late_lookups, outcome.as_ref().err());
         if let Err(MessageError::Log(error @ LogError::Unreadable { .. }, _)) = &outcome {
             // The reply cannot carry the file and offset.
             tracing::error!(group = group.0, error = chain(error), "peer request failed");

@@ -65,6 +65,8 @@ mod topic_settings;
 mod topics;
 mod trace;
 mod trace_details;
+mod trace_lookups;
+mod warnings;
 mod webhook_cloudevents;
 mod webhook_failures;
 mod webhook_receiver;

@@ -1,6 +1,6 @@
 //! One message is one trace, whichever protocols and brokers it passes.
 
-use amqp::method::{BasicAck, BasicConsume, BasicGet, BasicPublish, BasicReject};
+use amqp::method::{BasicAck, BasicConsume, BasicGet, BasicNack, BasicPublish, BasicReject};
 use amqp::{FieldTable, Properties};
 use axum::Router;
 use axum::http::HeaderMap;
@@ -17,7 +17,7 @@ use super::kafka_client::KafkaClient;
 use super::traced_brokers::{TracedBrokers, Traces};
 use super::traffic::{BUSY, nats_conversation};
 use crate::node::ok;
-use crate::otlp_sink::hex;
+use crate::otlp_sink::{ExportedSpan, hex};
 
 const TRACE_ID: &str = "0af7651916cd43dd8448eb211c80319c";
 const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -221,6 +221,7 @@ publish workers
       receive jobs
         ack jobs
   receive jobs
+    reject jobs
 ";
     assert_eq!(traces.trees(), expected);
     let is_stray =
@@ -261,6 +262,55 @@ async fn sqs_message_and_topic_readers_join_trace_in_attribute() {
     for name in ["publish jobs", "publish news", "receive jobs", "receive news"] {
         assert_eq!(hex(&traces.hop(name).span.parent_span_id), "b7ad6b7169203331", "{name}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn amqp_nack_is_child_of_its_delivery() {
+    let brokers = TracedBrokers::single(COMPACT).await;
+    brokers.call(Method::PUT, "/v1/queues/jobs", json!({})).await;
+    let mut worker = AmqpClient::connect(brokers.target("amqp", 0), BUSY).await;
+    worker.call(BasicConsume { queue: "jobs".into(), ..BasicConsume::default() }).await;
+    let mut publisher = AmqpClient::connect(brokers.target("amqp", 0), BUSY).await;
+    let mut properties = Properties::default();
+    properties.headers = Some(FieldTable::new().with("traceparent", SAMPLED));
+    let publish = BasicPublish { routing_key: "jobs".into(), ..BasicPublish::default() };
+    publisher.publish_with(publish, &properties, "job").await;
+    worker.next_traceparent().await;
+    worker.send(BasicNack { delivery_tag: 1, multiple: false, requeue: true }).await;
+    worker.next_traceparent().await;
+    worker.send(BasicAck { delivery_tag: 2, multiple: false }).await;
+    brokers.until_messages("jobs", 0).await;
+    let expected = "publish jobs\n  receive jobs\n    ack jobs\n  receive jobs\n    nack jobs\n";
+    assert_eq!(brokers.stop().await.trees(), expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kafka_record_without_traceparent_is_one_trace_and_stays_unchanged() {
+    let brokers = TracedBrokers::single(COMPACT).await;
+    let mut client = KafkaClient::connect(brokers.target("kafka", 0)).await;
+    for offset in 0..2 {
+        client.produce("orders", &[None]).await;
+        assert_eq!(client.fetch(offset).await, [""; 0]);
+        commit(&brokers, 0, offset + 1).await;
+    }
+    let tree = "publish orders\n  receive orders\n    commit orders\n";
+    assert_eq!(brokers.stop().await.trees(), tree.repeat(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kafka_commit_of_one_record_without_known_delivery_is_child_of_its_producer() {
+    let brokers = TracedBrokers::single(COMPACT).await;
+    let mut client = KafkaClient::connect(brokers.target("kafka", 0)).await;
+    client.produce("orders", &[None, None, Some(SAMPLED)]).await;
+    commit(&brokers, 0, 2).await;
+    commit(&brokers, 0, 3).await;
+    let traces = brokers.stop().await;
+    let is_last_commit = |span: &&ExportedSpan| {
+        span.span.name == "commit orders"
+            && span.attribute("messaging.kafka.offset").is_some_and(|offset| offset == "3")
+    };
+    let last_commit = traces.0.iter().find(is_last_commit).unwrap();
+    assert_eq!(hex(&last_commit.span.parent_span_id), "b7ad6b7169203331");
 }
 
 /// Publishes two messages in separate traces, and consumes them together over REST and Kafka.

@@ -4,7 +4,6 @@
 //! appended to the log, which orders it after all earlier commands. The response waits for that
 //! entry.
 
-use chassis::operation_span::OperationSpan;
 use messaging::ack::AckId;
 use messaging::dispatch::{Release, Verdict};
 use messaging::subscription::SettleReply;
@@ -12,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::GroupRoute;
 use crate::error::MessageError;
-use crate::trace;
+use crate::trace::{LateLookups, Outcome, PendingSpan};
 
 /// Time by which a lease is extended while its ack is written to the log.
 pub(crate) const ACK_GRACE_MS: u64 = 30_000;
@@ -76,15 +75,26 @@ impl From<SettleReply> for SettleOutcome {
 
 /// Ends a settle span, which counts the ack IDs that had no effect.
 pub(crate) fn finish(
-    mut span: OperationSpan,
+    mut span: PendingSpan,
+    late: &LateLookups,
     result: Result<Vec<SettleOutcome>, MessageError>,
 ) -> Result<Vec<SettleOutcome>, MessageError> {
-    if let (Some(span), Ok(outcomes)) = (span.recorded(), &result) {
+    let counts = result.as_ref().ok().filter(|_| span.may_be_recorded()).map(|outcomes| {
         let count = |outcome| outcomes.iter().filter(|other| **other == outcome).count();
-        span.set("quartet.settle.late", count(SettleOutcome::Late));
-        span.set("quartet.settle.unknown", count(SettleOutcome::Unknown));
-    }
-    trace::finish(span, &result);
+        [
+            ("quartet.settle.late", count(SettleOutcome::Late)),
+            ("quartet.settle.unknown", count(SettleOutcome::Unknown)),
+        ]
+    });
+    let outcome = Outcome::of(result.as_ref().err());
+    span.finish(late, move |mut span| {
+        if let Some(span) = span.recorded() {
+            for (name, count) in counts.into_iter().flatten() {
+                span.set(name, count);
+            }
+        }
+        outcome.end(span);
+    });
     result
 }
 

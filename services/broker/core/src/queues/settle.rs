@@ -1,5 +1,6 @@
 //! Ack, nack and extend for the deliveries of a queue.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use erased::boxed;
@@ -8,7 +9,6 @@ use messaging::dispatch::{NotLeading, Verdict};
 use messaging::ids::{MessageId, Name};
 use messaging::queue::{self, QueueCommand, QueueReply};
 use serde::{Deserialize, Serialize};
-use telemetry::trace::is_recorded;
 
 use super::{Queues, outbox};
 use crate::delivery::settle::{
@@ -37,34 +37,21 @@ impl Queues {
         let queue = self.node.directory().queue(queue)?;
         let is_local = |id: &AckId| id.group == queue.route.id.0 && id.subscription == 0;
         let matching: Vec<(usize, AckId)> = selected(ids, is_local).collect();
-        let mut hop = None;
-        if self.node.tracer.joins_messages()
-            && let [Some(id)] = ids
-            && is_local(id)
-        {
-            let lookup = is_recorded().then(|| span_links::in_queue(&self.node, &queue, &[*id]));
-            hop = span_links::previous_hop(&self.node.tracer, id, lookup.flatten()).await;
-        }
-        let needs_links = hop.is_none();
-        let mut span =
-            trace::settle(action.name(), Destination::named(&queue.name), ids.len(), hop);
+        let op = SettleJobs { ids: only_ids(&matching), action: action.clone() };
+        let mut span = trace::settle(
+            &self.node.tracer,
+            action.name(),
+            Destination::named(&queue.name),
+            ids.len(),
+            op.ids.first().filter(|_| ids.len() == 1),
+            &|| span_links::hops(vec![op.links(&self.node, &queue)?]),
+        );
         let mut settled = Ok(Vec::new());
         if !matching.is_empty() {
-            let op = SettleJobs { ids: only_ids(&matching), action: action.clone() };
-            let mut lookups = Vec::new();
-            if needs_links
-                && span.recorded().is_some()
-                && let Some(lookup) = op.links(&self.node, &queue)
-            {
-                lookups.push(lookup);
-            }
-            let settle = span.instrument(self.router.run(&queue, op));
-            let (links, result) = span_links::alongside(lookups, settle).await;
-            span_links::link(&mut span, links);
-            settled = result;
+            settled = span.run(pin!(self.router.run(&queue, op))).await;
         }
         let outcomes = settled.map(|settled| scatter(ids.len(), [(matching, settled)]));
-        let outcomes = finish(span, outcomes)?;
+        let outcomes = finish(span, &self.node.late_lookups, outcomes)?;
         if action.is_ack() {
             queue.metrics.settled(count_ok(&outcomes), self.node.clock.now() - start);
         }

@@ -1,5 +1,6 @@
 //! Ack, nack and extend for the deliveries of a subscription.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use erased::{boxed, join_all};
@@ -9,7 +10,6 @@ use messaging::ids::{Name, SubscriptionId};
 use messaging::partition::{PartitionCommand, PartitionReply};
 use messaging::subscription::{self, Settle};
 use serde::{Deserialize, Serialize};
-use telemetry::trace::is_recorded;
 
 use super::Subscriptions;
 use crate::delivery::settle::{
@@ -41,46 +41,44 @@ impl Subscriptions {
         let id = subscription.entry.id;
         let action = &action;
         let destination = Destination::subscription(&topic.name, &subscription.name);
-        let mut hop = None;
-        if self.node.tracer.joins_messages()
-            && let [Some(ack)] = ids
-            && ack.subscription == id.0
-            && let Some(partition) =
-                topic.partitions.iter().find(|partition| partition.route.id.0 == ack.group)
-        {
-            let lookup = is_recorded().then(|| span_links::in_partition(partition, &[*ack]));
-            hop = span_links::previous_hop(&self.node.tracer, ack, lookup.flatten()).await;
-        }
-        let needs_links = hop.is_none();
-        let mut span = trace::settle(action.name(), destination, ids.len(), hop);
-        let needs_links = needs_links && span.recorded().is_some();
-        let mut lookups = Vec::new();
         let count = ids.len();
-        let settles = topic.partitions.iter().filter_map(|partition| {
+        let mut batches = Vec::new();
+        for partition in &topic.partitions {
             let is_local =
                 |ack: &AckId| ack.group == partition.route.id.0 && ack.subscription == id.0;
             let matching: Vec<(usize, AckId)> = selected(ids, is_local).collect();
-            if matching.is_empty() {
-                return None;
+            if !matching.is_empty() {
+                batches.push((partition, matching));
             }
+        }
+        let only = match ids {
+            [Some(ack)] if !batches.is_empty() => Some(ack),
+            _ => None,
+        };
+        let lookup = || {
+            let reads = batches.iter().filter_map(|(partition, matching)| {
+                span_links::in_partition(partition, &only_ids(matching))
+            });
+            span_links::hops(reads.collect())
+        };
+        let tracer = &self.node.tracer;
+        let mut span = trace::settle(tracer, action.name(), destination, count, only, &lookup);
+        let mut settles = Vec::with_capacity(batches.len());
+        for (partition, matching) in batches {
             let ids = only_ids(&matching);
             let op = SettleMessages { subscription: id, ids, action: action.clone() };
-            if needs_links && let Some(lookup) = op.links(&self.node, partition) {
-                lookups.push(lookup);
-            }
-            Some(async move {
+            settles.push(async move {
                 if matching.len() < count {
                     self.router.wait_until_up(partition).await?;
                 }
                 Ok::<_, MessageError>((matching, self.router.run(partition, op).await?))
-            })
-        });
+            });
+        }
         // Concurrently, so that all partitions share an fsync.
-        let settles = span.instrument(join_all(settles));
-        let (links, settled) = span_links::alongside(lookups, settles).await;
-        span_links::link(&mut span, links);
+        let settled = span.run(pin!(join_all(settles))).await;
         let parts: Result<Vec<_>, _> = settled.into_iter().collect();
-        let outcomes = finish(span, parts.map(|parts| scatter(ids.len(), parts)))?;
+        let outcomes = parts.map(|parts| scatter(count, parts));
+        let outcomes = finish(span, &self.node.late_lookups, outcomes)?;
         if action.is_ack() {
             subscription.metrics.settled(count_ok(&outcomes), self.node.clock.now() - start);
         }

@@ -24,9 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
 use messaging::partition::AppendBatch;
-use telemetry::trace::WithContext as _;
 
-use crate::delivery::span_links;
 use crate::directory::TopicHandle;
 use crate::error::MessageError;
 use crate::node::Node;
@@ -59,23 +57,22 @@ impl Topics {
         }
     }
 
-    /// Returns the position in its trace of the message at `offset`, if it exists and has one.
-    pub fn hop_at<'a>(
-        &'a self,
-        topic: &'a str,
+    /// Returns a read of the position in its trace of the message at `offset`, or `None` if the
+    /// partition does not exist.
+    pub fn hop_at(
+        &self,
+        topic: &str,
         partition: u32,
         offset: u64,
-    ) -> BoxFuture<'a, Option<Hop>> {
-        Box::pin(async move {
-            let topic = self.node.directory().topics.get(topic)?.clone();
-            let page = read::ReadPage { from: offset, max: 1 };
-            let read = self.router.run(topic.partition(partition).ok()?, page).untraced();
-            let Ok(Ok(page)) = tokio::time::timeout(span_links::TIMEOUT, read).await else {
-                return None;
-            };
+    ) -> Option<BoxFuture<'static, Option<Hop>>> {
+        let partition = self.node.directory().topics.get(topic)?.partition(partition).ok()?.clone();
+        let router = self.router.clone();
+        Some(Box::pin(async move {
+            let page =
+                router.run(&partition, read::ReadPage { from: offset, max: 1 }).await.ok()?;
             let message = page.messages.first().filter(|message| message.offset == offset)?;
             Hop::of(&message.record.envelope.attributes)
-        })
+        }))
     }
 
     /// Returns true once every broker can read stored batches. Until then, the broker stores and serves

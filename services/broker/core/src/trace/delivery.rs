@@ -8,9 +8,13 @@ use std::time::Instant;
 use chassis::operation_span::{KEY, OperationSpan};
 use messaging::ack::AckId;
 use messaging::frame::Envelope;
+use messaging::ids::Name;
 use telemetry::trace::{self, MAX_LINKS, Span};
 
-use super::{DeliveryKey, Destination, Hop, MESSAGE_COUNT, MessageTracer, child_of_message};
+use super::{
+    DeliveryKey, Destination, Hop, HopLookup, MESSAGE_COUNT, MessageTracer, PendingSpan,
+    child_of_message,
+};
 use crate::encoding::message::creation_context;
 use crate::error::MessageError;
 
@@ -84,7 +88,7 @@ fn join_single<'a>(
     deliveries: Deliveries<'_, 'a>,
 ) -> Option<Vec<&'a Envelope>> {
     if deliveries.len() != 1 {
-        return Some(deliveries.map(|(_, envelope)| envelope).collect());
+        return Some(remember_batch(tracer, deliveries));
     }
     let (ack_id, envelope) = deliveries.next()?;
     let Some(hop) = tracer.previous_hop(envelope) else { return Some(vec![envelope]) };
@@ -92,6 +96,22 @@ fn join_single<'a>(
         tracer.remember(DeliveryKey::of(ack_id), hop.followed_by(traceparent));
     }
     None
+}
+
+/// Returns the messages of a batch. It remembers the hops of the first ones that are sampled, because
+/// many consumers settle each message by itself.
+fn remember_batch<'a>(tracer: &MessageTracer, deliveries: Deliveries<'_, 'a>) -> Vec<&'a Envelope> {
+    let mut envelopes = Vec::with_capacity(deliveries.len());
+    for (ack_id, envelope) in deliveries {
+        if envelopes.len() < MAX_LINKS
+            && creation_context(&envelope.attributes).is_some_and(|context| context.sampled)
+            && let Some(hop) = tracer.previous_hop(envelope)
+        {
+            tracer.remember(DeliveryKey::of(ack_id), hop);
+        }
+        envelopes.push(envelope);
+    }
+    envelopes
 }
 
 /// Records a delivery as the next hop. Returns the `traceparent` of its span, if that is recorded.
@@ -178,14 +198,42 @@ pub(crate) fn process(tracer: &MessageTracer, from: Destination<'_>, envelope: &
     }
 }
 
-/// The span of an ack, nack or extend of `count` deliveries. `hop` is that of the only one.
+/// The span of a request that settles `count` deliveries. `only` is the ID of a single one. `lookup`
+/// reads the messages, if this broker has a replica of them.
 pub(crate) fn settle(
+    tracer: &MessageTracer,
+    operation: &'static str,
+    on: Destination<'_>,
+    count: usize,
+    only: Option<&AckId>,
+    lookup: &dyn Fn() -> Option<HopLookup>,
+) -> PendingSpan {
+    let only = only.filter(|_| tracer.joins_messages());
+    let delivery = only.and_then(|id| tracer.recall(DeliveryKey::of(id)));
+    let lookup = if delivery.is_none() && trace::is_recorded() { lookup() } else { None };
+    match lookup {
+        Some(parent) if only.is_some() => {
+            let name = on.name.clone();
+            let subscription = on.subscription.cloned();
+            let started = tokio::time::Instant::now().into_std();
+            let start = move |hop| {
+                let on = Destination { name: &name, subscription: subscription.as_ref() };
+                start_settle(operation, on, count, hop, Some(started))
+            };
+            PendingSpan::below(parent, Box::new(start))
+        }
+        links => PendingSpan::new(start_settle(operation, on, count, delivery, None), links),
+    }
+}
+
+fn start_settle(
     operation: &'static str,
     on: Destination<'_>,
     count: usize,
     hop: Option<Hop>,
+    started: Option<Instant>,
 ) -> OperationSpan {
-    let describe = |span| on.describe(span, operation, "settle").attr(MESSAGE_COUNT, count);
+    let describe = |span| describe_settle(span, operation, on, count, started);
     match hop {
         None => OperationSpan::child(|| describe(Span::internal(operation))),
         // The consumer has continued the trace of the message, so its request is the previous hop.
@@ -196,7 +244,44 @@ pub(crate) fn settle(
     }
 }
 
-/// Starts `span` as that of storing `count` acks of registered consumers.
-pub(crate) fn acknowledge(span: Span, on: Destination<'_>, count: usize) -> OperationSpan {
-    OperationSpan::start(on.describe(span, "ack", "settle").attr(MESSAGE_COUNT, count))
+fn describe_settle(
+    span: Span,
+    operation: &'static str,
+    on: Destination<'_>,
+    count: usize,
+    started: Option<Instant>,
+) -> Span {
+    let span = on.describe(span, operation, "settle").attr(MESSAGE_COUNT, count);
+    started.into_iter().fold(span, Span::started_at)
+}
+
+/// Like [`settle`], for registered consumers. No request causes the span, so a batch starts a trace.
+pub(crate) fn settle_for_consumers(
+    tracer: &MessageTracer,
+    operation: &'static str,
+    queue: &Name,
+    ids: &[AckId],
+    lookup: &dyn Fn() -> Option<HopLookup>,
+) -> PendingSpan {
+    let count = ids.len();
+    let is_single = count == 1 && tracer.joins_messages();
+    let delivery = if is_single { tracer.recall(DeliveryKey::of(&ids[0])) } else { None };
+    let span = Span::internal(operation);
+    let lookup = if delivery.is_none() && span.is_recorded() { lookup() } else { None };
+    let start = move |queue: &Name, hop: Option<Hop>, started| {
+        let span = match hop {
+            Some(hop) => hop.child(span),
+            None => span,
+        };
+        let on = Destination::named(queue);
+        OperationSpan::start(describe_settle(span, operation, on, count, started))
+    };
+    match lookup {
+        Some(parent) if is_single => {
+            let queue = queue.clone();
+            let started = tokio::time::Instant::now().into_std();
+            PendingSpan::below(parent, Box::new(move |hop| start(&queue, hop, Some(started))))
+        }
+        links => PendingSpan::new(start(queue, delivery, None), links),
+    }
 }

@@ -8,8 +8,10 @@
 
 mod delivery;
 mod hop;
+mod pending;
 mod tracer;
 
+use api::problem::Code;
 use chassis::operation_span::{KEY, OperationSpan};
 use messaging::frame::Envelope;
 use messaging::ids::Name;
@@ -19,10 +21,11 @@ use crate::encoding::generated_name::GeneratedName;
 use crate::encoding::message::{NewMessage, creation_context};
 use crate::error::MessageError;
 pub(crate) use delivery::{
-    PendingReceive, acknowledge, delivered, fanned_out, found, process, read, settle,
+    PendingReceive, delivered, fanned_out, found, process, read, settle, settle_for_consumers,
 };
 pub use hop::{Hop, child_of_message};
 pub(crate) use hop::{advance, advance_to};
+pub use pending::{HopLookup, LateLookups, PendingSpan, StartSpan};
 pub use tracer::{DeliveryKey, MessageTracer};
 
 const SYSTEM: &str = "quartet";
@@ -264,16 +267,50 @@ pub(crate) fn finish<T>(span: OperationSpan, result: &Result<T, MessageError>) {
     }
 }
 
-/// Ends the span of a peer call. A broker that does not lead or host the group only redirects the
-/// caller, whose own span fails if no broker executes the operation.
-pub(crate) fn finish_peer_call<T>(mut span: OperationSpan, result: &Result<T, MessageError>) {
-    match result {
-        Err(error) if error.is_retryable() => {
-            if let Some(span) = span.recorded() {
-                span.set(trace::PROBLEM_CODE, error.code().as_str());
-            }
-            span.succeed();
+/// Ends the span of a peer call.
+pub(crate) fn finish_peer_call<T>(span: OperationSpan, result: &Result<T, MessageError>) {
+    Outcome::of_peer_call(result.as_ref().err()).end(span);
+}
+
+/// The outcome of an operation, for a span that may end after the operation has returned.
+pub(crate) enum Outcome {
+    Succeeded,
+    Redirected(Code),
+    Failed(Code, String),
+}
+
+impl Outcome {
+    pub(crate) fn of(error: Option<&MessageError>) -> Self {
+        error.map_or(Self::Succeeded, |error| Self::Failed(error.code(), error.to_string()))
+    }
+
+    /// A broker that does not lead or host the group only redirects the caller, whose own span fails
+    /// if no broker executes the operation.
+    pub(crate) fn of_peer_call(error: Option<&MessageError>) -> Self {
+        match error {
+            Some(error) if error.is_retryable() => Self::Redirected(error.code()),
+            _ => Self::of(error),
         }
-        _ => finish(span, result),
+    }
+
+    pub(crate) fn end(self, mut span: OperationSpan) {
+        match self {
+            Self::Succeeded => span.succeed(),
+            Self::Redirected(code) => {
+                if let Some(span) = span.recorded() {
+                    span.set(trace::PROBLEM_CODE, code.as_str());
+                }
+                span.succeed();
+            }
+            Self::Failed(code, message) => span.fail(code, message),
+        }
+    }
+}
+
+impl PendingSpan {
+    /// Ends the span of a peer call.
+    pub(crate) fn finish_peer_call(self, late: &LateLookups, error: Option<&MessageError>) {
+        let outcome = Outcome::of_peer_call(error);
+        self.finish(late, move |span| outcome.end(span));
     }
 }

@@ -1,4 +1,4 @@
-//! The setting `telemetry.messaging.correlation`, and the spans of this broker's recent deliveries.
+//! The setting `telemetry.messaging.correlation`, and this broker's recent deliveries and commits.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -13,6 +13,8 @@ use super::Hop;
 
 /// Maximum number of remembered deliveries. Each takes less than 1 KiB.
 const MAX_DELIVERIES: usize = 8_192;
+/// Maximum number of remembered offsets of consumer groups. Each takes less than 64 bytes.
+const MAX_COMMITS: usize = 65_536;
 
 /// Identifies one delivery of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -45,6 +47,8 @@ struct RecentDeliveries {
     hops: HashMap<DeliveryKey, Hop>,
     /// The keys of `hops`, oldest first.
     order: VecDeque<DeliveryKey>,
+    /// The last offset that each Kafka group has committed in each partition through this broker.
+    commits: HashMap<DeliveryKey, i64>,
 }
 
 impl MessageTracer {
@@ -67,7 +71,7 @@ impl MessageTracer {
         if self.joins_messages() { Hop::of(&envelope.attributes) } else { None }
     }
 
-    /// Remembers the recorded span of a delivery as the parent of its ack.
+    /// Remembers the parent for the next span of a message, such as a delivery for its ack.
     pub fn remember(&self, key: DeliveryKey, hop: Hop) {
         let mut recent = self.deliveries();
         if recent.hops.insert(key, hop).is_none() {
@@ -83,6 +87,21 @@ impl MessageTracer {
     /// Returns the span of a recent delivery.
     pub fn recall(&self, key: DeliveryKey) -> Option<Hop> {
         self.deliveries().hops.get(&key).cloned()
+    }
+
+    /// Remembers the offset that a group has committed in one partition. At the limit, it forgets all
+    /// other offsets, and the active groups then add theirs again.
+    pub fn remember_commit(&self, key: DeliveryKey, offset: i64) {
+        let commits = &mut self.deliveries().commits;
+        if commits.len() >= MAX_COMMITS {
+            commits.clear();
+        }
+        commits.insert(key, offset);
+    }
+
+    /// Returns the offset of a recent commit.
+    pub fn recall_commit(&self, key: DeliveryKey) -> Option<i64> {
+        self.deliveries().commits.get(&key).copied()
     }
 
     fn deliveries(&self) -> MutexGuard<'_, RecentDeliveries> {

@@ -22,6 +22,8 @@ mod topic_partitions;
 mod topics;
 mod transactions;
 
+use std::pin::pin;
+
 use chassis::wire::CloseReason;
 use kafka::protocol::{Request, RequestHeader, Response};
 
@@ -44,16 +46,16 @@ impl Client {
         if let Request::OffsetCommit(request) = &mut request {
             self.add_topic_names(request);
         }
-        let span = match &request {
-            Request::OffsetCommit(commit) => tracer.commit_span(commit).await,
+        let mut span = match &request {
+            Request::OffsetCommit(commit) => tracer.commit_span(commit),
             request => tracer.request_span(request),
         };
-        let response = span.instrument(self.respond(request, tracer.header)).await?;
+        let response = span.run(pin!(self.respond(request, tracer.header))).await?;
         let result = results::summarize(&response);
         if let Some(error) = result.error() {
             self.report(&error);
         }
-        span.finish(&result);
+        span.finish(&self.broker().node, &result);
         Ok(response)
     }
 

@@ -3,7 +3,7 @@
 use broker_core::encoding::kafka::envelope;
 use broker_core::encoding::message::{creation_context, creation_traceparent, is_trace_attribute};
 use broker_core::topics::fetch::FetchedRecords;
-use broker_core::trace::{Hop, child_of_message};
+use broker_core::trace::{DeliveryKey, Hop, MessageTracer, child_of_message};
 use bytes::Bytes;
 use chassis::operation_span::OperationSpan;
 use kafka::Error;
@@ -120,23 +120,35 @@ fn context(envelope: &Envelope) -> Option<TraceContext> {
 }
 
 /// The span of a batch that is being stored.
-pub(crate) struct PublishSpan(OperationSpan);
+pub(crate) struct PublishSpan {
+    span: OperationSpan,
+    /// The key of the partition, if the span starts the trace of a single record. The broker adds no
+    /// header to a record, so it remembers the span as the parent of the record's delivery.
+    starts_trace_in: Option<DeliveryKey>,
+}
 
 impl PublishSpan {
     pub(crate) fn instrument<F: Future>(&self, future: F) -> InContext<F> {
-        self.0.instrument(future)
+        self.span.instrument(future)
     }
 
     /// Ends the span with the offset of the batch's first record.
-    pub(crate) fn finish(mut self, result: &Result<i64, Error>) {
-        if let Some(span) = self.0.recorded() {
+    pub(crate) fn finish(mut self, messages: &MessageTracer, result: &Result<i64, Error>) {
+        if let Some(span) = self.span.recorded() {
             match result {
                 Ok(base_offset) => span.set(OFFSET, *base_offset),
                 Err(error) => fail(span, error),
             }
+            if let (Some(partition), Ok(offset)) = (self.starts_trace_in, result) {
+                messages.remember(record_key(partition, *offset), Hop::first(span));
+            }
         }
-        self.0.succeed();
+        self.span.succeed();
     }
+}
+
+fn record_key(partition: DeliveryKey, offset: i64) -> DeliveryKey {
+    DeliveryKey::new((partition, offset))
 }
 
 impl Tracer<'_> {
@@ -146,7 +158,21 @@ impl Tracer<'_> {
         partition: Partition<'_>,
         batch: &BatchSummary,
     ) -> PublishSpan {
-        PublishSpan(OperationSpan::start(self.describe_publish(partition, batch)))
+        let span = self.describe_publish(partition, batch);
+        let starts_trace = span.is_recorded() && batch.count == 1 && batch.traced.is_empty();
+        let starts_trace_in = if starts_trace { self.partition_key(partition) } else { None };
+        PublishSpan { span: OperationSpan::start(span), starts_trace_in }
+    }
+
+    /// Identifies a partition, also among those of deleted topics with the same name. Returns `None`
+    /// unless the spans of single records belong in their traces.
+    fn partition_key(self, partition: Partition<'_>) -> Option<DeliveryKey> {
+        if !self.messages().joins_messages() {
+            return None;
+        }
+        let directory = self.client.broker().node.directory();
+        let created_ms = directory.topics.get(partition.topic)?.entry.created_ms;
+        Some(DeliveryKey::new((partition.topic, created_ms, partition.index)))
     }
 
     /// Records a batch that was rejected before its proposal, in its producer's trace if possible.
@@ -211,8 +237,12 @@ impl Tracer<'_> {
 
     /// Records the delivery of a single record as its next hop.
     fn received_one(self, partition: Partition<'_>, offset: i64, record: &RecordView<'_>) {
-        let traced = has_trace_context(record).then(|| envelope(&record.to_record()));
-        let hop = traced.and_then(|envelope| self.messages().previous_hop(&envelope));
+        let hop = if has_trace_context(record) {
+            self.messages().previous_hop(&envelope(&record.to_record()))
+        } else {
+            let partition = self.partition_key(partition);
+            partition.and_then(|partition| self.messages().recall(record_key(partition, offset)))
+        };
         let mut span = Span::server("receive");
         if let Some(hop) = &hop {
             span = hop.child(span);

@@ -1,9 +1,12 @@
 //! The span of a request other than `Produce`, `Fetch` and `OffsetCommit`.
 
+use broker_core::node::Node;
+use broker_core::trace::{DeliveryKey, PendingSpan};
 use chassis::operation_span::OperationSpan;
+use kafka::Error;
 use kafka::protocol::Request;
 use kafka::protocol::apis::find_coordinator::GROUP_KEY_TYPE;
-use telemetry::trace::{ActiveSpan, InContext, Span, Value, WithContext as _};
+use telemetry::trace::{ActiveSpan, Span, Value, WithContext as _};
 
 use super::{DESTINATION, GROUP, PARTITION, Tracer, fail, shortened};
 use crate::results::ItemResult;
@@ -14,48 +17,83 @@ const TRANSACTION_OUTCOME: &str = "quartet.kafka.transaction.outcome";
 /// The span of a request that has no response yet.
 pub(crate) enum RequestSpan {
     /// The request changes something, and is traced.
-    Started(OperationSpan),
+    Started(PendingSpan),
+    /// A commit whose offsets the broker remembers if it succeeds, for the span of the next one.
+    Commit { span: PendingSpan, positions: Vec<(DeliveryKey, i64)> },
     /// Idle clients send this request too, so its span starts only if it fails.
     OnFailure(Span),
 }
 
 impl RequestSpan {
-    pub(crate) fn instrument<F: Future>(&self, future: F) -> InContext<F> {
+    pub(super) fn started(span: OperationSpan) -> Self {
+        Self::Started(PendingSpan::new(span, None))
+    }
+
+    pub(crate) async fn run<F: Future + Unpin>(&mut self, request: F) -> F::Output {
         match self {
-            Self::Started(span) => span.instrument(future),
-            Self::OnFailure(_) => future.untraced(),
+            Self::Started(span) | Self::Commit { span, .. } => span.run(request).await,
+            Self::OnFailure(_) => request.untraced().await,
         }
     }
 
-    pub(crate) fn finish(self, result: &ItemResult<'_>) {
-        match self {
-            Self::Started(mut span) => {
-                if let Some(span) = span.recorded() {
-                    record_result(span, result);
+    pub(crate) fn finish(self, node: &Node, result: &ItemResult<'_>) {
+        let mut span = match self {
+            Self::Started(span) => span,
+            Self::Commit { span, positions } => {
+                if result.error().is_none() {
+                    for (key, offset) in positions {
+                        node.tracer.remember_commit(key, offset);
+                    }
                 }
-                span.succeed();
+                span
             }
             Self::OnFailure(span) => {
                 if span.is_recorded() && result.error().is_some() {
-                    record_result(&mut span.start(), result);
+                    ResultSummary::of(result).record(&mut span.start());
                 }
+                return;
             }
-        }
+        };
+        let summary = span.may_be_recorded().then(|| ResultSummary::of(result));
+        span.finish(&node.late_lookups, move |mut span| {
+            if let Some(summary) = summary
+                && let Some(span) = span.recorded()
+            {
+                summary.record(span);
+            }
+            span.succeed();
+        });
     }
 }
 
-fn record_result(span: &mut ActiveSpan, result: &ItemResult<'_>) {
-    if let Some(topic) = result.topic {
-        span.set(DESTINATION, shortened(topic));
+/// The facts about a response that its span needs. The span may end after the response is sent.
+struct ResultSummary {
+    attributes: Vec<(&'static str, String)>,
+    error: Option<Error>,
+}
+
+impl ResultSummary {
+    fn of(result: &ItemResult<'_>) -> Self {
+        let mut attributes = Vec::new();
+        if let Some(topic) = result.topic {
+            attributes.push((DESTINATION, shortened(topic).to_owned()));
+        }
+        if let Some(partition) = result.partition {
+            attributes.push((PARTITION, partition.to_string()));
+        }
+        if let Some(group) = result.group {
+            attributes.push((GROUP, shortened(group).to_owned()));
+        }
+        Self { attributes, error: result.error() }
     }
-    if let Some(partition) = result.partition {
-        span.set(PARTITION, partition.to_string());
-    }
-    if let Some(group) = result.group {
-        span.set(GROUP, shortened(group));
-    }
-    if let Some(error) = result.error() {
-        fail(span, &error);
+
+    fn record(self, span: &mut ActiveSpan) {
+        for (name, value) in self.attributes {
+            span.set(name, value);
+        }
+        if let Some(error) = &self.error {
+            fail(span, error);
+        }
     }
 }
 
@@ -74,7 +112,7 @@ impl Tracer<'_> {
             span = span.attr(TRANSACTION_OUTCOME, Value::constant(outcome));
         }
         if is_change(request) {
-            RequestSpan::Started(OperationSpan::start(span))
+            RequestSpan::started(OperationSpan::start(span))
         } else {
             RequestSpan::OnFailure(span)
         }

@@ -3,18 +3,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
 use messaging::ack::AckId;
-use telemetry::trace::Span;
 use tokio::time::Instant;
 
 use super::{Backoff, Link};
 use crate::consumers::ConsumerId;
 use crate::consumers::mailbox::Completion;
 use crate::consumers::ops::StoreAcks;
-use crate::delivery::span_links;
 use crate::error::MessageError;
-use crate::trace::{self, Destination};
 
 /// The time for which an ack waits for others to share its log entry. No client waits for it.
 const LINGER: Duration = Duration::from_millis(10);
@@ -117,28 +113,12 @@ impl Link {
         }
         let node = self.shared.router.node.clone();
         let queue = self.queue.clone();
-        let span = Span::internal("ack");
-        let lookup =
-            || span.is_recorded().then(|| span_links::in_queue(&node, &queue, &acks)).flatten();
-        let (previous_hop, lookup) = match &acks[..] {
-            [ack] if node.tracer.joins_messages() => {
-                (Some(span_links::previous_hop(&node.tracer, ack, lookup())), None)
-            }
-            _ => (None, lookup()),
-        };
-        let count = acks.len();
+        let mut span = self.settle_span("ack", &acks);
         let request = self.request(StoreAcks { link: self.id, acks }, self.acks.backoff.failures);
         self.store = Some(Box::pin(async move {
             let start = node.clock.now();
-            let span = match OptionFuture::from(previous_hop).await.flatten() {
-                Some(hop) => hop.child(span),
-                None => span,
-            };
-            let mut span = trace::acknowledge(span, Destination::named(&queue.name), count);
-            let request = span.instrument(request);
-            let (links, stored) = span_links::alongside(Vec::from_iter(lookup), request).await;
-            span_links::link(&mut span, links);
-            trace::finish_peer_call(span, &stored);
+            let stored = span.run(request).await;
+            span.finish_peer_call(&node.late_lookups, stored.as_ref().err());
             if let Ok(count) = stored {
                 queue.metrics.settled(count, node.clock.now() - start);
             }

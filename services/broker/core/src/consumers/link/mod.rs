@@ -23,10 +23,12 @@ use super::buffer::SharedBuffer;
 use super::mailbox::{Command, Mailbox, Subscription};
 use super::ops::{PollLink, PollReply, UpdateReply};
 use super::{ConsumerId, EndReason, Lease, Shared, lock};
+use crate::delivery::span_links;
 use crate::directory::QueueHandle;
 use crate::error::MessageError;
 use crate::route::Op;
 use crate::route::served_by::RequestScope;
+use crate::trace::{self, PendingSpan};
 use acks::PendingAcks;
 use updates::Changes;
 
@@ -246,6 +248,13 @@ impl Link {
         let router = self.shared.router.clone();
         let queue = self.queue.clone();
         Box::pin(async move { router.try_once(&queue, &op, (), attempt, RequestScope).await })
+    }
+
+    /// Creates the span of sending the consumers' settlements of one kind to the leader.
+    fn settle_span(&self, operation: &'static str, ids: &[AckId]) -> PendingSpan {
+        let node = &self.shared.router.node;
+        let lookup = || span_links::hops(vec![span_links::in_queue(node, &self.queue, ids)?]);
+        trace::settle_for_consumers(&node.tracer, operation, &self.queue.name, ids, &lookup)
     }
 
     fn next_due(&self) -> Option<Instant> {

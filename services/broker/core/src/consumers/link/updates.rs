@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use futures_util::FutureExt as _;
 use messaging::ack::AckId;
 use messaging::consumers::{ConsumerRejection, Credit, LinkUpdate, Settlement};
-use telemetry::trace::WithContext as _;
+use telemetry::trace::{WithContext as _, may_record};
 
-use super::Link;
+use super::{Link, Request};
 use crate::consumers::mailbox::{Completion, GetRequest};
 use crate::consumers::ops::{UpdateLink, UpdateReply};
 use crate::consumers::{ConsumerId, EndReason, SubscribeError, lock};
@@ -89,7 +89,33 @@ impl Link {
         }
         let attempt = if self.is_attached { 0 } else { self.backoff.failures };
         let op = UpdateLink { link: self.id, update, gets: self.sent.gets.len() };
-        self.update = Some(self.request(op, attempt).untraced().boxed());
+        let mut request = self.request(op, attempt).untraced().boxed();
+        if may_record() {
+            request = self.with_span(request, Settlement::Requeue, "nack");
+            request = self.with_span(request, Settlement::Reject, "reject");
+        }
+        self.update = Some(request);
+    }
+
+    /// Records a span around an update for its settlements of one kind, if it has any.
+    fn with_span(
+        &self,
+        update: Request<UpdateReply>,
+        kind: Settlement,
+        operation: &'static str,
+    ) -> Request<UpdateReply> {
+        let of_kind = self.sent.settlements.iter().filter(|(_, settlement)| *settlement == kind);
+        let ids: Vec<_> = of_kind.map(|(id, _)| *id).collect();
+        if ids.is_empty() {
+            return update;
+        }
+        let mut span = self.settle_span(operation, &ids);
+        let node = self.shared.router.node.clone();
+        Box::pin(async move {
+            let reply = span.run(update).await;
+            span.finish_peer_call(&node.late_lookups, reply.as_ref().err());
+            reply
+        })
     }
 
     /// Starts a new generation, and adds the link's whole state to its first update.

@@ -350,7 +350,7 @@ impl ProposedBatch {
             Ok(appended) => Ok(appended.first.cast_signed()),
             Err(error) => Err(errors::of_partition(error)),
         };
-        span.finish(&result);
+        span.finish(&client.broker().node.tracer, &result);
         let base_offset = result?;
         if let Some(tracked) = tracked {
             tracked.mark_stored();
