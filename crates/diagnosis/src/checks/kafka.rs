@@ -29,14 +29,16 @@ struct TopicLag {
 }
 
 impl TopicLag {
-    fn add(&mut self, offset: &GroupOffset, topic: &TopicView) {
+    fn add(&mut self, group: &ConsumerGroup, offset: &GroupOffset, topic: &TopicView) {
         let lag = offset.lag.unwrap_or(0);
         self.messages += lag;
         let Some(partition) = topic.partition_stats.get(offset.partition as usize) else { return };
         let bytes = share_of_bytes(lag, partition.messages, partition.bytes);
         self.partition_bytes = self.partition_bytes.max(bytes);
+        // A consumer that has read everything may have committed the offset of a transaction marker.
+        let markers = u64::from(lag == 0 && !group.members.is_empty());
         let is_deleted =
-            u64::try_from(offset.committed).is_ok_and(|next| next < partition.earliest);
+            u64::try_from(offset.committed).is_ok_and(|next| next + markers < partition.earliest);
         // Compaction deletes only messages that later ones have replaced.
         self.has_missed_messages |= is_deleted && !topic.compact_by_key;
     }
@@ -51,7 +53,7 @@ pub(crate) fn check_groups(
         let mut lags: BTreeMap<&str, TopicLag> = BTreeMap::new();
         for offset in &group.offsets {
             if let Some(topic) = topics.get(&*offset.topic) {
-                lags.entry(&topic.name).or_default().add(offset, topic);
+                lags.entry(&topic.name).or_default().add(group, offset, topic);
             }
         }
         for (name, lag) in lags {
@@ -74,13 +76,14 @@ fn check_lag(
     lag: &TopicLag,
     age_seconds: Option<f64>,
 ) -> Option<Finding> {
+    if lag.has_missed_messages {
+        return Some(report_missed_messages(group, topic, lag.messages));
+    }
     if lag.messages == 0 {
         return None;
     }
     let backlog = Backlog { age_seconds, partition_bytes: lag.partition_bytes };
-    let detail = if lag.has_missed_messages {
-        ", which has deleted messages that the group had not read".to_owned()
-    } else if let Some(limit) = backlog.nearly_reached_retention(topic) {
+    let detail = if let Some(limit) = backlog.nearly_reached_retention(topic) {
         format!(", which is about to delete unread messages at {limit}")
     } else if let Some(age) = backlog.old_age() {
         format!(", and its next message is {age} old")
@@ -101,6 +104,28 @@ fn check_lag(
         "Add consumers, or find one that is stuck with `quartet consumer-group show`."
     };
     Some(Finding::warning(problem, remedy))
+}
+
+/// The lag is 0 if the topic has deleted all unread messages.
+fn report_missed_messages(group: &ConsumerGroup, topic: &TopicView, lag: u64) -> Finding {
+    let name = excerpt(&group.name);
+    let topic = &topic.name;
+    let position = match lag {
+        0 => "has fallen behind".to_owned(),
+        lag => format!("is {} behind", count(lag, "message")),
+    };
+    let problem = format!(
+        "consumer group {name} {position} in topic {topic}, which has deleted messages that the \
+         group had not read"
+    );
+    let remedy = if group.members.is_empty() {
+        "Raise the topic's retention, and start the consumers or run `quartet consumer-group reset`. \
+         If the group is no longer used, delete it with `quartet consumer-group rm`."
+    } else {
+        "Raise the topic's retention, and add consumers or find one that is stuck with \
+         `quartet consumer-group show`."
+    };
+    Finding::warning(problem, remedy)
 }
 
 pub(crate) fn check_transactions(transactions: &[Transaction]) -> Vec<Finding> {
@@ -167,6 +192,23 @@ mod tests {
         ends_with(problems((60, 90), Some(1.0), &by_size), "at its size limit");
         ends_with(problems((49, 101), Some(1.0), &by_size), "that the group had not read");
         assert_eq!(problems((100, 50), Some(1.0), &by_size), [""; 0]);
+    }
+
+    #[test]
+    fn group_without_lag_is_reported_while_its_offset_is_deleted() {
+        let findings = |members: usize, committed: i64| {
+            let groups = vec![group("g", members, &[(committed, 0)])];
+            let workload = Workload { groups, ..Workload::default() };
+            check_groups(&workload, &[("t", &topic(&json!({})))].into())
+        };
+        let found = findings(0, 49);
+        assert!(found[0].then.contains("`quartet consumer-group reset`"), "{found:?}");
+        let expected = "consumer group g has fallen behind in topic t, which has deleted messages \
+                        that the group had not read";
+        assert_eq!(warnings(found), [expected]);
+        assert_eq!(warnings(findings(1, 48)), [expected]);
+        assert_eq!(findings(1, 49), [], "the offset may be that of a transaction marker");
+        assert_eq!(findings(0, 50), []);
     }
 
     #[test]

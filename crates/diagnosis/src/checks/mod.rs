@@ -1,5 +1,6 @@
 //! The checks: pure functions from responses to findings.
 
+mod archiver;
 mod backlog;
 pub(crate) mod conflicts;
 pub(crate) mod disks;

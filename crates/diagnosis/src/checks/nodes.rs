@@ -42,6 +42,7 @@ pub(crate) fn check_nodes(
         findings.extend(check_unlisted_gateway(&gateway.readiness));
     }
     findings.extend(super::groups::check_groups(&checks));
+    findings.extend(super::archiver::check_archivers(&checks));
     if versions.len() > 1 {
         let problem =
             format!("nodes run different versions: {}", Vec::from_iter(versions).join(", "));
@@ -80,7 +81,9 @@ fn check_readiness(node: &str, readiness: &Readiness, conflicts: &[&str]) -> Vec
         .checks
         .iter()
         .filter(|check| !check.ok && !is_listed(check) && !check.is_about_groups())
-        .filter(|check| check.name != crate::trace_export::CHECK);
+        .filter(|check| {
+            ![crate::trace_export::CHECK, super::archiver::CHECK].contains(&&*check.name)
+        });
     let finding = |Check { name, reason, notice, .. }: &Check| {
         let problem = format!("{node}, {name}: {}", reason.as_deref().unwrap_or_default());
         if let Some(kind) = conflict_kind(&problem) {
@@ -111,6 +114,10 @@ fn remedy(check: &str) -> &'static str {
         "definitions" => {
             "Replace or delete them. GET /v1/routes and GET /v1/methods show the errors."
         }
+        "discarded_messages" => {
+            "Fix the consumers, and set a dead-letter queue or bind one to the dead-letter exchange. \
+             This warning ends 5 minutes after the last discarded message."
+        }
         "disk" => "Free space on the disk, or repair it. The node recovers by itself.",
         "jobs" => {
             "Fix the reported cause; the job retries by itself. Restart the node if it hangs."
@@ -118,10 +125,22 @@ fn remedy(check: &str) -> &'static str {
         "jwks" => {
             "Check that the gateway can reach the issuer. The route's dashboard page has the error."
         }
+        "live_link_drops" => {
+            "Check that broker and the network to it, or connect busy publishers and their \
+             subscribers to the same broker. This warning ends 5 minutes after the last dropped message."
+        }
         "lost_messages" => {
             "Fix the reported cause. This warning ends 5 minutes after the last lost message."
         }
+        "retention_losses" => {
+            "Start or add consumers, raise the topic's retention, or delete an unused subscription. \
+             This warning ends 5 minutes after the last deleted message."
+        }
         "routes_file" => "Correct the file; the gateway's log has the error. It reloads by itself.",
+        "slow_subscribers" => {
+            "Share its work in a queue group, raise live.max_pending_bytes, or let it read a topic. \
+             This warning ends 5 minutes after the last disconnect."
+        }
         "quorum" => {
             "Check that a majority of the members runs and can reach this node in both directions."
         }

@@ -58,7 +58,7 @@
 //! - `encoding`: incoming messages, CloudEvents, Kafka and AMQP messages, JSON payloads and timestamps.
 //! - `error`: the shared error types and their problem codes.
 //! - `config`: the settings.
-//! - `losses`: the notice about messages that were lost without an error to their publisher.
+//! - `losses`: the notices about messages that were lost without an error to their publisher.
 //! - `metrics`: the messaging counters and histograms.
 //! - `time`: cluster time.
 //!

@@ -1,5 +1,6 @@
 //! The state that all live publishers and subscribers of a broker share.
 
+use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
@@ -16,6 +17,7 @@ use super::metrics::Metrics;
 use super::reply_grants::GrantsByToken;
 use super::table::Table;
 use crate::config::Settings;
+use crate::losses::{LossKind, RecentLosses};
 
 /// The live subjects of one broker.
 pub struct Hub {
@@ -26,6 +28,8 @@ pub struct Hub {
     pub(super) reply_grants: GrantsByToken,
     /// `None` in unit tests.
     budget: Option<Budget>,
+    /// `None` in unit tests.
+    losses: Option<Arc<RecentLosses>>,
     settings: LiveSettings,
     max_message_bytes: usize,
     table: RwLock<Table>,
@@ -45,12 +49,14 @@ impl Hub {
         context: &Context<Settings>,
         node: NodeId,
         captures: Arc<Captures>,
+        losses: Arc<RecentLosses>,
     ) -> Arc<Self> {
         let has_tokens = context.token_verifier().is_some();
         let inboxes = if has_tokens { InboxRule::Private } else { InboxRule::Public };
         let hub = Arc::new(Self {
             captures: Some(captures),
             budget: Some(context.budget().clone()),
+            losses: Some(losses),
             ..Self::detached(node, &context.config, inboxes, &context.metrics)
         });
         if has_tokens {
@@ -73,6 +79,7 @@ impl Hub {
             node,
             captures: None,
             budget: None,
+            losses: None,
             metrics: Metrics::new(registry),
             reply_grants: GrantsByToken::default(),
             settings: config.live,
@@ -93,9 +100,20 @@ impl Hub {
         self.max_message_bytes
     }
 
-    /// Counts a subscriber that its protocol has disconnected for reading too slowly.
-    pub fn count_slow_subscriber(&self, protocol: &'static str) {
+    /// Counts and reports a subscriber that its protocol has disconnected for reading too slowly.
+    pub fn count_slow_subscriber(&self, protocol: &'static str, subscriber: &dyn Display) {
         self.metrics.slow_subscribers.with(&[protocol]).inc();
+        if let Some(losses) = &self.losses {
+            let cause = "it read too slowly, so its pending messages were dropped";
+            losses.add(LossKind::SlowSubscriber, subscriber, 1, &cause);
+        }
+    }
+
+    /// Reports the messages that the link to `broker` has dropped.
+    pub(super) fn report_link_drops(&self, broker: &str, count: u64, cause: &str) {
+        if let Some(losses) = &self.losses {
+            losses.add(LossKind::LinkDrop, &format_args!("broker `{broker}`"), count, &cause);
+        }
     }
 
     /// Returns an empty charge to the memory budget.

@@ -11,6 +11,7 @@ mod entries;
 mod partition;
 mod queue;
 mod relocation;
+mod retention_losses;
 
 pub(crate) use cleaner::Cleaner;
 pub(crate) use partition::PartitionMaintenance;

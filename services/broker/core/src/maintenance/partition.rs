@@ -10,6 +10,7 @@ use messaging::partition::PartitionCommand;
 use messaging::relocation::MessageStore;
 use messaging::subscription::Delivered;
 
+use super::retention_losses::{LossTotal, RetentionLosses};
 use super::{Cleaner, MAX_PROGRESS, Relocator};
 use crate::catalog::configure::configure_partition;
 use crate::catalog::{segments, upgrade};
@@ -39,6 +40,7 @@ pub(crate) struct PartitionMaintenance {
     cleaning_state: Option<CleaningState>,
     /// The time of the next search for expired segments, if the topic needs one.
     segments_due: Option<Millis>,
+    retention_losses: RetentionLosses,
 }
 
 /// The state of a converted partition, whose change the cleaner must examine.
@@ -67,6 +69,7 @@ impl PartitionMaintenance {
             cleaning: None,
             cleaning_state: None,
             segments_due: None,
+            retention_losses: RetentionLosses::default(),
         }
     }
 
@@ -136,6 +139,7 @@ impl LeaderTask for PartitionMaintenance {
             work
         };
         let work = group.local(collect).await?;
+        self.retention_losses.report(ctx, work.retention_losses);
         let mut more = work.trim;
         let mut failure = None;
         // Progress that was taken from the state machine must be logged or put back.
@@ -192,6 +196,7 @@ struct DueWork {
     /// The partition is keyed, and does not know the start of its log.
     lacks_log_start: bool,
     cleaning: Option<CleaningState>,
+    retention_losses: Vec<LossTotal>,
 }
 
 /// Logs a subscription's delivery progress. Returns true if more is due.
@@ -251,5 +256,6 @@ fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
         needs_upgrade,
         lacks_log_start: machine.state.keyed().is_some() && !machine.state.has_log_state(),
         cleaning,
+        retention_losses: RetentionLosses::totals(&machine.state),
     }
 }

@@ -9,6 +9,9 @@ use super::sink::MovedMessage;
 
 /// The name of the dead-lettering jobs in health checks and metrics.
 pub(super) const JOB_NAME: &str = "dead_lettering";
+/// The cause of a discarded message in the readiness notice.
+pub(super) const NO_DEAD_LETTER_QUEUE: &str =
+    "the last delivery attempt has failed, and there is no dead-letter queue";
 /// Maximum number of earlier moves in a dead letter's history.
 const MAX_HISTORY: usize = 16;
 

@@ -14,7 +14,7 @@ use messaging::queue::{
 use messaging::routing::Destination;
 use telemetry::trace::Span;
 
-use super::dead_letter::{DeadLetterMove, JOB_NAME};
+use super::dead_letter::{DeadLetterMove, JOB_NAME, NO_DEAD_LETTER_QUEUE};
 use super::sink::{MovedMessage, Sink};
 use super::source::{Arrivals, MAX_BATCH, MoveOutcome, MoveSource, RoutedBatch, Routing};
 use super::{MoverHandle, cycle};
@@ -22,6 +22,7 @@ use crate::directory::QueueHandle;
 use crate::encoding::amqp::{self, Death, Metadata};
 use crate::error::MessageError;
 use crate::exchanges::{Exchanges, Route, Via};
+use crate::losses::LossKind;
 use crate::queues::{lifetime, outbox};
 use crate::route::{OnFullDisk, OpContext};
 use crate::storage::log;
@@ -38,6 +39,10 @@ pub(crate) struct QueueDeadLetters {
     source: String,
     /// The dead-letter queue or exchange of the last batch.
     target: Name,
+    /// The queue had a dead-letter exchange at the last batch.
+    has_exchange: bool,
+    /// The queue discarded its expired messages on purpose at the last batch.
+    drops_expired: bool,
 }
 
 /// A message that awaits dead-lettering.
@@ -80,6 +85,8 @@ impl QueueDeadLetters {
             ctx: ctx.clone(),
             source: format!("queue/{name}"),
             target: name.clone(),
+            has_exchange: false,
+            drops_expired: false,
         };
         MoverHandle::spawn(exchanges, name, job, Box::new(source))
     }
@@ -89,6 +96,31 @@ impl QueueDeadLetters {
             ids.iter().filter_map(|id| DeadLetter::find(&machine.state, *id)).collect()
         };
         Ok(self.ctx.group.local(find).await?)
+    }
+
+    /// Returns true if the user has not asked for the discard. A TTL, a length limit and a rejection
+    /// ask for it, unless the queue has a dead-letter exchange that should have taken the message.
+    fn is_loss(&self, discarded: &DeadLetter) -> bool {
+        match discarded.cause {
+            DeadLetterCause::DeliveryLimit => true,
+            DeadLetterCause::Expired if self.drops_expired => false,
+            _ => self.has_exchange,
+        }
+    }
+
+    fn report_losses(&self, count: u64) {
+        let handle = &self.ctx.handle;
+        // A deleted queue has no settings left to correct.
+        if count == 0 || handle.is_retired() {
+            return;
+        }
+        let cause = if self.has_exchange {
+            format!("its dead-letter exchange `{}` has no route", self.target)
+        } else {
+            NO_DEAD_LETTER_QUEUE.to_owned()
+        };
+        let source = format_args!("queue `{}`", handle.declared_name());
+        self.ctx.node().losses.add(LossKind::Discarded, &source, count, &cause);
     }
 
     async fn read(&self, messages: &[DeadLetter]) -> Result<Vec<DeadLetterMove>, MessageError> {
@@ -205,7 +237,9 @@ impl MoveSource for QueueDeadLetters {
             (machine.state.config().clone(), machine.state.options().clone())
         };
         let (config, options) = self.ctx.group.local(settings).await?;
-        let has_target = config.dead_letter.is_some() || options.dead_letter_exchange.is_some();
+        self.has_exchange = options.dead_letter_exchange.is_some();
+        self.drops_expired = config.drop_expired;
+        let has_target = config.dead_letter.is_some() || self.has_exchange;
         let mut batch = RoutedBatch::default();
         let mut to_move = Vec::new();
         let mut bytes = 0;
@@ -247,8 +281,11 @@ impl MoveSource for QueueDeadLetters {
     async fn remove(&self, ids: Vec<u64>, outcome: MoveOutcome) -> Result<(), MessageError> {
         let ctx = &self.ctx;
         let mut messages = self.find(ids).await?;
+        let mut losses = 0;
         if outcome == MoveOutcome::Stored {
             ctx.handle.metrics.dead_lettered(messages.len() as u64);
+        } else {
+            losses = messages.iter().filter(|message| self.is_loss(message)).count() as u64;
         }
         while let Some(first) = messages.first() {
             let reason = first.settle_reason(outcome);
@@ -262,6 +299,7 @@ impl MoveSource for QueueDeadLetters {
                 None => lifetime::propose(ctx, &QueueControl::Drop { items }).await?,
             };
         }
+        self.report_losses(losses);
         // The next message of the same group can be delivered now.
         ctx.handle.route.wake();
         Ok(())

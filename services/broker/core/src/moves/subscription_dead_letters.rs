@@ -9,13 +9,14 @@ use messaging::subscription::SettleReason;
 use telemetry::trace::Span;
 
 use super::MoverHandle;
-use super::dead_letter::{DeadLetterMove, JOB_NAME};
+use super::dead_letter::{DeadLetterMove, JOB_NAME, NO_DEAD_LETTER_QUEUE};
 use super::sink::Sink;
 use super::source::{Arrivals, MAX_BATCH, MoveOutcome, MoveSource, RoutedBatch, Routing};
 use super::subscription::LedSubscription;
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
 use crate::exchanges::Exchanges;
+use crate::losses::LossKind;
 use crate::route::OpContext;
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace::{self, MessageTracer};
@@ -105,10 +106,14 @@ impl MoveSource for SubscriptionDeadLetters {
     }
 
     async fn remove(&self, ids: Vec<u64>, outcome: MoveOutcome) -> Result<(), MessageError> {
-        if outcome == MoveOutcome::Discarded {
-            return self.subscription.settle(ids, SettleReason::Discarded).await;
-        }
         let count = ids.len() as u64;
+        if outcome == MoveOutcome::Discarded {
+            self.subscription.settle(ids, SettleReason::Discarded).await?;
+            let LedSubscription { ctx, name, .. } = &self.subscription;
+            let source = format!("subscription `{}/{name}`", ctx.handle.topic);
+            ctx.node().losses.add(LossKind::Discarded, &source, count, &NO_DEAD_LETTER_QUEUE);
+            return Ok(());
+        }
         self.subscription.settle(ids, SettleReason::DeadLettered).await?;
         if let Some(subscription) = self.subscription.handle() {
             subscription.metrics.dead_lettered(count);

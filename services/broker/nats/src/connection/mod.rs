@@ -103,17 +103,18 @@ impl Protocol for Connection {
     }
 
     async fn close(&mut self, reason: CloseReason) -> Reply {
-        let session = self.session.take();
-        let is_subscriber = session.is_some_and(|session| session.subscriptions.len() > 0);
+        let subscriber = self.session.take().filter(|session| session.subscriptions.len() > 0);
+        let subscriber_name = subscriber.map(|session| session.options.name);
         match reason {
             CloseReason::Draining
                 if self.events.follows_cluster() && !self.has_announced_shutdown =>
             {
                 return Reply::bytes(self.updated_info());
             }
-            CloseReason::SlowReader | CloseReason::MemoryBudget if is_subscriber => {
-                self.client.server.metrics.slow_consumers.inc();
-                self.client.server.broker.live.count_slow_subscriber("nats");
+            CloseReason::SlowReader | CloseReason::MemoryBudget => {
+                if let Some(name) = subscriber_name {
+                    self.count_slow_subscriber(&name);
+                }
             }
             _ => (),
         }
@@ -189,6 +190,18 @@ impl Connection {
             _ => (),
         }
         Reply::none()
+    }
+
+    /// Omits the port, so that the reconnects of one client count together.
+    fn count_slow_subscriber(&self, name: &str) {
+        let server = &self.client.server;
+        server.metrics.slow_consumers.inc();
+        let address = self.client.endpoints.client.ip().to_canonical();
+        let subscriber = match name {
+            "" => format!("a NATS subscriber at {address}"),
+            name => format!("NATS subscriber `{name}` at {address}"),
+        };
+        server.broker.live.count_slow_subscriber("nats", &subscriber);
     }
 
     fn updated_info(&mut self) -> Vec<u8> {

@@ -2,12 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use reqwest::Method;
 use serde_json::json;
 use testkit::{Link, eventually};
 
 use super::{
     Client, assert_round_trip, series, set_network, start, total, until_all_linked, until_total,
 };
+use crate::warnings::expect_warning_among_others;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn saturated_link_counts_drops_keeps_interest_and_causes_no_election() {
@@ -62,6 +64,9 @@ async fn saturated_link_counts_drops_keeps_interest_and_causes_no_election() {
     assert!(numbers.is_sorted_by(|earlier, later| earlier < later));
     assert_round_trip(&mut subscriber, &mut late, "late").await;
     assert_eq!(series(&cluster, 0, "raft_term").await, terms);
+    let problem = format!("for broker `{}`: the link to it is full", cluster.nodes[1].name);
+    let origin = cluster.request(0, Method::GET, "/");
+    expect_warning_among_others(origin, &problem, "the network to it").await;
     cluster.stop().await;
 }
 

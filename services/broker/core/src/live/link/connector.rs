@@ -54,10 +54,13 @@ impl Connector {
                     CloseReason::Replaced
                 }
             };
+            // The drops of a planned restart need no action.
+            let drops = peer.take_new_drops();
             if reason.is_expected() {
                 tracing::info!(broker, reason = chain(&reason), "live link closed");
             } else {
                 tracing::warn!(broker, reason = chain(&reason), "live link closed");
+                links.hub.report_link_drops(broker, drops, "the link to it has failed");
             }
             if opened.elapsed() >= STABLE_AFTER {
                 attempts = 0;

@@ -24,6 +24,7 @@ mod session;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use api::problem::Code;
@@ -167,6 +168,7 @@ impl Links {
                 accepted: sender,
                 stop: self.local.stop.child_token(),
                 metrics: Arc::new(self.metrics.peer(node)),
+                known_drops: AtomicU64::new(0),
             });
             let connector = Connector { links: self.clone(), peer: peer.clone(), accepted };
             self.local.tasks.spawn_erased(connector.run());

@@ -1,6 +1,7 @@
 //! The other brokers, and the state of the link with each.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use consensus::NodeId;
@@ -33,6 +34,16 @@ pub(super) struct PeerEntry {
     /// Cancelled when the peer is removed or this broker stops.
     pub(super) stop: CancellationToken,
     pub(super) metrics: Arc<PeerMetrics>,
+    /// The total of dropped messages at the last call of [`Self::take_new_drops`].
+    pub(super) known_drops: AtomicU64,
+}
+
+impl PeerEntry {
+    /// Returns the number of messages that were dropped since the last call.
+    pub(super) fn take_new_drops(&self) -> u64 {
+        let total = self.metrics.dropped_messages.get();
+        total.saturating_sub(self.known_drops.swap(total, Ordering::Relaxed))
+    }
 }
 
 struct PeerState {

@@ -121,6 +121,8 @@ impl<'a> Session<'a> {
                 return CloseReason::IdleTimeout;
             }
             self.outbox.tick();
+            let drops = self.entry.take_new_drops();
+            self.links.hub.report_link_drops(self.name, drops, "the link to it is full");
             if self.outbox.is_closed() {
                 return CloseReason::Overflow;
             }
