@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use clap::CommandFactory;
 
 use crate::args::{Args, Command, GlobalArgs, UpArgs, endpoints_or_variable};
-use crate::cluster::{Cluster, control, described, down, listeners, monitor, status, up};
+use crate::cluster::{Cluster, Service, control, described, down, listeners, monitor, status, up};
 use crate::commands::definitions::{apply, export};
 use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
@@ -34,7 +34,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let GlobalArgs { output, endpoint, token, ca_file, port_offset } = global;
     let http = || Http::new(token.as_deref(), ca_file.as_deref(), &certificate);
     let endpoints = if calls_service(&command) {
-        connect(&http()?, endpoint, &command).await?
+        connect(&http()?, endpoint, &command, port_offset).await?
     } else {
         Endpoints::unprobed(split(endpoint.as_deref()))
     };
@@ -138,18 +138,56 @@ const fn is_local(command: &Command) -> bool {
         )
 }
 
-/// Probes the endpoints of `--endpoint`, or else those of `QUARTET_ENDPOINT`.
+/// Returns the service of which the command can use any node in the local cluster. That cluster has only
+/// one gateway.
+const fn replicated_service(command: &Command) -> Option<Service> {
+    match command {
+        Command::Kv(args) => Some(args.service()),
+        Command::Api(args) => Some(args.service),
+        Command::Topic(_)
+        | Command::Sub(_)
+        | Command::ConsumerGroup(_)
+        | Command::Transaction(_)
+        | Command::Queue(_)
+        | Command::Exchange(_)
+        | Command::Live(_)
+        | Command::StorageLimit(_)
+        | Command::Capture(_)
+        | Command::Broker(_)
+        | Command::Export(_)
+        | Command::Apply(_) => Some(Service::Broker),
+        Command::Coordinator(_)
+        | Command::Lease(_)
+        | Command::Lock(_)
+        | Command::Election(_)
+        | Command::Service(_) => Some(Service::Coordinator),
+        Command::Replica(_) if !promotes_receiver(command) => Some(Service::Replica),
+        _ => None,
+    }
+}
+
+const fn promotes_receiver(command: &Command) -> bool {
+    matches!(command, Command::Replica(ReplicaCommand::Promote { node: None }))
+}
+
+/// Probes the endpoints of `--endpoint`, or else those of `QUARTET_ENDPOINT`, or else the local cluster.
 async fn connect(
     http: &Http,
     list: Option<String>,
     command: &Command,
+    port_offset: u16,
 ) -> anyhow::Result<Endpoints> {
     let list = endpoints_or_variable(list)?;
+    if list.is_none()
+        && let Some(service) = replicated_service(command)
+    {
+        // The data directory is a placeholder: the ports do not depend on it.
+        let cluster = Cluster::new(Path::new("data"), port_offset)?;
+        return Endpoints::local(http, &cluster, service).await;
+    }
     let endpoints = Endpoints::connect(http, split(list.as_deref())).await?;
-    let promotes_receiver =
-        matches!(command, Command::Replica(ReplicaCommand::Promote { node: None }));
     ensure!(
-        !(promotes_receiver && endpoints.is_balanced()),
+        !(promotes_receiver(command) && endpoints.is_balanced()),
         "name the node to promote, because any node could receive this request"
     );
     Ok(endpoints)

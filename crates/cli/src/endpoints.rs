@@ -1,9 +1,11 @@
-//! The endpoints that the user named: which service each one is, and which of them respond.
+//! The endpoints that the user named, or else the nodes of the local cluster: which service each one is,
+//! and which of them respond.
 //!
 //! A probe precedes the first request. A write that was sent to a hanging node has an unknown
 //! outcome and cannot be retried, so such a node must be found without sending it the write.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +16,11 @@ use client::http::Client;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use serde_json::Value;
+use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::Service;
+use crate::cluster::{Cluster, Node, Service};
 use crate::http::Http;
 
 /// Time for which the other endpoints are awaited after a node has identified itself.
@@ -40,19 +43,23 @@ struct Endpoint {
     url: String,
     /// `None` until a probe or the path of the URL identifies the service.
     service: Option<Service>,
+    /// The name that the node must have. A cluster with a port offset may use the same port.
+    node: Option<String>,
     health: Health,
 }
 
 /// The result of a probe that got a response.
 struct Identity {
     service: Option<Service>,
+    node: Option<String>,
     health: Health,
 }
 
-/// The endpoints of a command. Empty if it uses the local cluster.
+/// The endpoints of a command.
 pub(crate) struct Endpoints {
+    /// Empty if the command uses the local cluster.
     current: watch::Receiver<Vec<Endpoint>>,
-    /// Clients that fail over. Empty unless there are several endpoints.
+    /// Clients that fail over. Empty unless there are several endpoints or local nodes.
     clients: BTreeMap<Service, Client>,
 }
 
@@ -86,19 +93,44 @@ impl Endpoints {
             clients.insert(service, http.failover_client(source, endpoints.len())?);
             lists.push((service, list));
         }
-        let http = http.clone();
-        #[expect(clippy::disallowed_methods, reason = "the task ends with the command's runtime")]
-        tokio::spawn(async move {
-            loop {
-                tokio::time::sleep(PROBE_INTERVAL).await;
-                probe_all(&http, &mut endpoints).await;
-                for (service, list) in &lists {
-                    list.send_replace(base_urls(&endpoints, *service));
-                }
-                publish.send_replace(endpoints.clone());
+        keep_probing(http.clone(), endpoints, move |endpoints| {
+            for (service, list) in &lists {
+                list.send_replace(base_urls(endpoints, *service));
             }
+            publish.send_replace(endpoints.to_vec());
         });
         Ok(Self { current, clients })
+    }
+
+    /// Sends the requests for `service` to the first of its healthiest nodes in the local cluster.
+    /// Consecutive commands therefore use the same node.
+    pub(crate) async fn local(
+        http: &Http,
+        cluster: &Cluster,
+        service: Service,
+    ) -> anyhow::Result<Self> {
+        let mut local = Self::unprobed(Vec::new());
+        let mut nodes = vec![Endpoint::new(cluster.url(Node { service, number: 1 }))];
+        for node in Node::all().filter(|node| node.service == service).skip(1) {
+            if is_listening(cluster.port(node)).await {
+                let name = Some(node.name());
+                nodes.push(Endpoint { node: name, ..Endpoint::new(cluster.url(node)) });
+            }
+        }
+        if nodes.len() == 1 {
+            return Ok(local);
+        }
+        let best = move |nodes: &[Endpoint]| {
+            Arc::new(base_urls(nodes, service).iter().take(1).cloned().collect::<Vec<_>>())
+        };
+        // If no node responds, the request to the first one reports the cause.
+        probe_all(http, &mut nodes).await;
+        let (list, source) = watch::channel(best(&nodes));
+        local.clients.insert(service, http.failover_client(source, nodes.len())?);
+        keep_probing(http.clone(), nodes, move |nodes| {
+            list.send_replace(best(nodes));
+        });
+        Ok(local)
     }
 
     /// Returns the URLs as the user gave them.
@@ -111,7 +143,7 @@ impl Endpoints {
         select(&self.current.borrow(), service).into_iter().next()
     }
 
-    /// Returns a client that fails over, if there are several endpoints.
+    /// Returns a client that fails over, if there are several endpoints or local nodes.
     pub(crate) fn client(&self, service: Service) -> Option<Client> {
         self.clients.get(&service).cloned()
     }
@@ -154,7 +186,7 @@ impl Endpoint {
     fn new(url: String) -> Self {
         let path = crate::url::split(&url).map_or("", |parts| parts.path);
         let service = path.rsplit_once('/').and_then(|(_, name)| service_named(name));
-        Self { url, service, health: Health::Unresponsive }
+        Self { url, service, node: None, health: Health::Unresponsive }
     }
 
     /// Returns the URL under which this endpoint may offer `service`.
@@ -189,6 +221,28 @@ fn base_urls(endpoints: &[Endpoint], service: Service) -> Arc<Vec<Url>> {
     Arc::new(select(endpoints, service).iter().filter_map(|url| url.parse().ok()).collect())
 }
 
+/// Returns true unless a local port refuses connections. The backlog of a paused node may be full.
+async fn is_listening(port: u16) -> bool {
+    let connected = timeout(GRACE_PERIOD, TcpStream::connect((Ipv4Addr::LOCALHOST, port))).await;
+    !matches!(connected, Ok(Err(_)))
+}
+
+/// Probes the endpoints until the command ends, and passes each result to `publish`.
+fn keep_probing(
+    http: Http,
+    mut endpoints: Vec<Endpoint>,
+    publish: impl Fn(&[Endpoint]) + Send + 'static,
+) {
+    #[expect(clippy::disallowed_methods, reason = "the task ends with the command's runtime")]
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            probe_all(&http, &mut endpoints).await;
+            publish(&endpoints);
+        }
+    });
+}
+
 /// Updates the endpoints from concurrent probes, and returns the errors of those that failed.
 async fn probe_all(http: &Http, endpoints: &mut [Endpoint]) -> Vec<String> {
     let has_choice = endpoints.len() > 1;
@@ -206,8 +260,11 @@ async fn probe_all(http: &Http, endpoints: &mut [Endpoint]) -> Vec<String> {
             None => probes.next().await,
         };
         match next {
-            Some((index, Ok(Identity { service, health }))) => {
+            Some((index, Ok(Identity { service, node, health }))) => {
                 let endpoint = &mut endpoints[index];
+                if endpoint.node.is_some() && endpoint.node != node {
+                    continue;
+                }
                 endpoint.service = service.or(endpoint.service);
                 endpoint.health = health;
                 if deadline.is_none() && service.is_some() {
@@ -239,7 +296,8 @@ async fn probe(http: &Http, url: &str, has_choice: bool) -> Result<Identity, Str
         Some(_) if has_choice && get("/readyz").await.is_err() => Health::NotReady,
         Some(_) => Health::Ready,
     };
-    Ok(Identity { service, health })
+    let node = version["node"].as_str().map(str::to_owned);
+    Ok(Identity { service, node, health })
 }
 
 #[cfg(test)]
@@ -248,7 +306,8 @@ mod tests {
 
     #[test]
     fn healthiest_endpoints_of_service_are_selected() {
-        let endpoint = |url: &str, service, health| Endpoint { url: url.into(), service, health };
+        let endpoint =
+            |url: &str, service, health| Endpoint { url: url.into(), service, node: None, health };
         let endpoints = [
             endpoint("hung", None, Health::Unresponsive),
             endpoint("leaderless", Some(Service::Broker), Health::NotReady),

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::replica::{item_text, readable_key};
 use super::{Session, content_type, json_argument, payload};
+use crate::cluster::Service;
 use crate::http::{self, HttpError};
 use crate::output::{self, Output, Table, count, say};
 use crate::url::key_bytes;
@@ -21,6 +22,15 @@ pub(crate) struct KvArgs {
     store: Store,
     #[command(subcommand)]
     command: KvCommand,
+}
+
+impl KvArgs {
+    pub(crate) const fn service(&self) -> Service {
+        match self.store {
+            Store::Coordinator => Service::Coordinator,
+            Store::Replica => Service::Replica,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

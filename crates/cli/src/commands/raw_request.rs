@@ -12,7 +12,7 @@ use crate::terminal::ChunkAligner;
 #[derive(Debug, clap::Args)]
 pub(crate) struct ApiArgs {
     /// Service to send the request to.
-    service: Service,
+    pub(crate) service: Service,
     /// HTTP method: GET, PUT, POST, DELETE, PATCH or HEAD.
     #[arg(value_parser = method)]
     method: &'static str,

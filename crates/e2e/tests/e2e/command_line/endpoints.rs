@@ -1,4 +1,4 @@
-//! Several endpoints, and a gateway's URL as the endpoint of every service.
+//! Several endpoints or local nodes, and a gateway's URL as the endpoint of every service.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -65,4 +65,44 @@ async fn only_safe_request_is_retried_after_unknown_outcome() {
     cli.error(&[&flags[0], &flags[1], "queue", "show", "jobs"]);
     cli.error(&[&flags[0], &flags[1], "queue", "send", "jobs", "1"]);
     assert_eq!(requests.each_ref().map(|count| count.load(SeqCst)), [2, 1]);
+}
+
+#[test]
+fn commands_without_endpoint_skip_dead_or_hanging_local_node() {
+    let cluster = Cluster::start(&["--replicas", "2"]);
+    let data = cluster.data().to_str().unwrap();
+    cluster.until(&["kv", "--store", "replica", "put", "color", "blue"]);
+    let get = ["kv", "--store", "replica", "get", "color"];
+    let second = format!("--endpoint=127.0.0.1:{}", cluster.port(16300));
+    cluster.until(&[&[second.as_str()], &get[..]].concat());
+    for fault in ["pause", "kill"] {
+        cluster.ok(&["node", fault, "replica-1", "--data", data]);
+        assert_eq!(cluster.ok(&get), "blue\n", "{fault}");
+    }
+    // Without a name, this command must never promote a different node.
+    assert!(cluster.error(&["replica", "promote"]).contains(&cluster.port(6300).to_string()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn local_nodes_are_used_in_order_unless_they_belong_to_another_cluster() {
+    let cli = Cluster::new();
+    let mut servers = tokio::task::JoinSet::new();
+    // The first broker of a cluster whose ports are higher by 10000 listens on 17070.
+    for (port, name, expected) in [
+        (17070, "broker-1", None),
+        (27070, "broker-3", Some(27070)),
+        (7070, "broker-1", Some(7070)),
+    ] {
+        let version = json!({ "service": "quartet-broker", "node": name }).to_string();
+        let broker = Router::new()
+            .route("/version", get(move || std::future::ready(version.clone())))
+            .fallback(move || async move { json!({ "port": port }).to_string() });
+        let listener = tokio::net::TcpListener::bind(("127.0.0.1", cli.port(port))).await.unwrap();
+        servers.spawn(axum::serve(listener, broker).into_future());
+        let request = ["api", "broker", "GET", "/port"];
+        match expected {
+            Some(expected) => assert_eq!(cli.json(&request)["port"], expected),
+            None => assert!(cli.error(&request).contains("start a local cluster")),
+        }
+    }
 }
