@@ -18,7 +18,7 @@ const DRY_RUN: WriteOption = WriteOption {
     name: "dry_run",
     location: ParameterIn::Query,
     kind: Type::Boolean,
-    description: "Validates the request and returns the resulting settings, but changes nothing.",
+    description: "Validates the request and returns its response, but changes nothing.",
 };
 const IF_MATCH: WriteOption = WriteOption {
     name: "If-Match",
@@ -47,7 +47,7 @@ pub fn describe(document: &mut OpenApi, paths: &[&str]) {
         };
         add_options(put, vec![DRY_RUN, IF_MATCH, IF_NONE_MATCH]);
         add_options(patch, vec![DRY_RUN, IF_MATCH]);
-        add_options(delete, vec![IF_MATCH]);
+        add_options(delete, vec![DRY_RUN, IF_MATCH]);
         for operation in [get, put, patch] {
             add_tag(operation);
         }

@@ -14,6 +14,7 @@ use crate::problem::Problem;
 pub struct WriteOptions {
     is_dry_run: bool,
     may_create: bool,
+    has_idempotency_key: bool,
     if_match: Option<Tags>,
     if_none_match: Option<Tags>,
 }
@@ -29,25 +30,19 @@ impl WriteOptions {
     /// Reads the options of a request.
     ///
     /// # Errors
-    /// 400 if an option is malformed, or if a conditional write has an `Idempotency-Key`.
+    /// 400 if an option is malformed.
     pub fn of(parts: &Parts) -> Result<Self, Problem> {
         let may_create = parts.method == Method::PUT;
         let if_match = Tags::parse(&parts.headers, &header::IF_MATCH)?;
-        let options = Self {
+        let key = parts.headers.get(api::headers::IDEMPOTENCY_KEY);
+        Ok(Self {
             is_dry_run: is_dry_run(parts.uri.query().unwrap_or_default())?,
             may_create,
+            has_idempotency_key: key.is_some_and(|key| !key.is_empty()),
             // The other methods require the resource to exist anyway.
             if_match: if_match.filter(|tags| may_create || *tags != Tags::Any),
             if_none_match: Tags::parse(&parts.headers, &header::IF_NONE_MATCH)?,
-        };
-        // The key would let a gateway retry an applied write, whose precondition then fails.
-        let is_conditional = options.if_match.is_some() || options.if_none_match.is_some();
-        if is_conditional && parts.headers.contains_key(api::headers::IDEMPOTENCY_KEY) {
-            let detail = "a conditional write of this resource cannot be retried safely; remove \
-                the Idempotency-Key header";
-            return Err(Problem::new(Code::InvalidRequest, detail));
-        }
-        Ok(options)
+        })
     }
 
     /// Returns true if the request must only be validated.
@@ -86,6 +81,31 @@ impl WriteOptions {
         } else {
             return Ok(());
         };
+        Err(Problem::new(Code::PreconditionFailed, detail))
+    }
+
+    /// Like [`Self::check`], for a write that would give the resource the tag `planned`.
+    ///
+    /// Gateways and clients retry a write that has an `Idempotency-Key`, and its first attempt may have
+    /// changed the tag. Such a write therefore also passes if the resource already has the requested
+    /// settings (RFC 9110 §13.1.1).
+    ///
+    /// # Errors
+    /// 412 if a precondition does not hold.
+    pub fn check_write(
+        &self,
+        current: Option<ETag>,
+        planned: &dyn Fn() -> Option<ETag>,
+    ) -> Result<(), Problem> {
+        let checked = self.check(current);
+        if checked.is_ok() || !self.has_idempotency_key {
+            return checked;
+        }
+        if current.is_some() && planned() == current {
+            return Ok(());
+        }
+        let detail = "the precondition does not hold, so this attempt changed nothing; another client \
+            may have overwritten an earlier attempt; read the settings again";
         Err(Problem::new(Code::PreconditionFailed, detail))
     }
 }
@@ -161,21 +181,6 @@ mod tests {
             assert!(!is_dry_run(query).unwrap(), "{query}");
         }
         assert!(is_dry_run("dry_run=All").is_err());
-    }
-
-    #[test]
-    fn idempotency_key_is_rejected_only_with_precondition() {
-        let options = |headers: &[(&str, &str)]| {
-            let mut request = http::Request::put("/").header("idempotency-key", "k");
-            for (name, value) in headers {
-                request = request.header(*name, *value);
-            }
-            WriteOptions::of(&request.body(()).unwrap().into_parts().0)
-        };
-        assert!(options(&[]).unwrap().is_plain());
-        for precondition in [("if-match", "\"7\""), ("if-none-match", "*")] {
-            assert_eq!(options(&[precondition]).unwrap_err().code(), Code::InvalidRequest);
-        }
     }
 
     #[test]

@@ -295,9 +295,10 @@ async fn query_options_take_effect_and_meaningless_ones_are_accepted() {
     assert_eq!(received["messages"][0]["data"], "high");
 
     let delete = |query: &str| broker.client().delete(broker.url(&format!("/v1/queues/q?{query}")));
-    for query in ["dry_run=true", "dry_run", "dryRun=All", "dry%5Frun=1"] {
-        assert!(problem(delete(query)).await.contains("was not executed"), "{query}");
+    for query in ["dry_run=true", "dry_run", "dry%5Frun=1"] {
+        assert_eq!(problem(delete(query)).await, "204", "{query}");
     }
+    assert!(problem(delete("dryRun=All")).await.contains("was not executed"));
     let cached = broker.get("/v1/queues/q").header("if-none-match", "\"1\"");
     ok(cached.header("range", "bytes=0-1").header("x-correlation-id", "7")).await;
     ok(delete("dry_run=false").header("idempotency-key", "k").body("{}")).await;

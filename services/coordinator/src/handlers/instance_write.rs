@@ -25,7 +25,7 @@ pub(super) async fn replace(
     new: &RegisterRequest,
 ) -> Result<store::Registered, Problem> {
     for _ in 0..MAX_ATTEMPTS {
-        let record = read_checked(app, name, options).await?;
+        let record = read_checked(app, name, options, &|_| Some(tag(new))).await?;
         if options.is_dry_run() {
             registry::authorize_spelling(app.coordinator(), &name.service).await?;
             return Ok(unchanged(record.as_ref()));
@@ -46,8 +46,14 @@ pub(super) async fn update(
     options: &WriteOptions,
     edit: &Edit<'_>,
 ) -> Result<Representation, Problem> {
+    let planned = |current: &RegisterRequest| {
+        let mut new = edit(current.clone()).ok()?;
+        validate(app, &mut new).ok()?;
+        Some(tag(&new))
+    };
     for _ in 0..MAX_ATTEMPTS {
-        let record = read_checked(app, &name, options).await?.ok_or_else(|| name.not_found())?;
+        let record = read_checked(app, &name, options, &planned).await?;
+        let record = record.ok_or_else(|| name.not_found())?;
         let current = registry::instance(&record).ok_or_else(|| name.not_found())?;
         let mut new = edit(registry::request_of(current.clone()))?;
         validate(app, &mut new)?;
@@ -63,14 +69,18 @@ pub(super) async fn update(
     Err(contended(&name))
 }
 
-/// Removes a registration if the preconditions hold.
+/// Removes a registration if the preconditions hold. A dry run returns its current revision.
 pub(super) async fn deregister(
     app: &App,
     name: &InstanceName,
     options: &WriteOptions,
 ) -> Result<Revision, Problem> {
     for _ in 0..MAX_ATTEMPTS {
-        let record = read_checked(app, name, options).await?.ok_or_else(|| name.not_found())?;
+        let record = read_checked(app, name, options, &|_| None).await?;
+        let record = record.ok_or_else(|| name.not_found())?;
+        if options.is_dry_run() {
+            return Ok(record.mod_revision);
+        }
         if let Some(revision) = registry::try_deregister(app.coordinator(), &record).await? {
             return Ok(revision);
         }
@@ -78,11 +88,13 @@ pub(super) async fn deregister(
     Err(contended(name))
 }
 
-/// Authorizes a write, and returns the instance's key if the preconditions hold.
+/// Authorizes a write, and returns the instance's key if the preconditions hold. `planned` returns the
+/// tag that the write would give an existing registration.
 async fn read_checked(
     app: &App,
     name: &InstanceName,
     options: &WriteOptions,
+    planned: &(dyn Fn(&RegisterRequest) -> Option<ETag> + Sync),
 ) -> Result<Option<Record>, Problem> {
     let key = name.key();
     let store = app.coordinator().snapshot().await?;
@@ -92,7 +104,7 @@ async fn read_checked(
     if current.is_none() && !options.may_create() {
         return Err(name.not_found().into());
     }
-    options.check(current.as_ref().map(tag))?;
+    options.check_write(current.as_ref().map(tag), &|| current.as_ref().and_then(planned))?;
     Ok(record)
 }
 

@@ -330,7 +330,11 @@ impl<T: Document> Registry<T> {
         for _ in 0..PATCH_ATTEMPTS {
             let stored = etcd.get(key.as_bytes()).await.map_err(not_applied)?;
             if stored.is_some() || options.may_create() {
-                options.check(stored.as_ref().map(|stored| stored_tag::<T>(&stored.value)))?;
+                let current = stored.as_ref().map(|stored| stored_tag::<T>(&stored.value));
+                options.check_write(current, &|| {
+                    let (document, _json) = update.apply(&stored.as_ref()?.value).ok()?;
+                    Some(ETag::of(&document))
+                })?;
             }
             let (outcome, (document, json)) = match (&stored, update.initial) {
                 (Some(stored), _) => (PutOutcome::Replaced, update.apply(&stored.value)?),
@@ -354,7 +358,7 @@ impl<T: Document> Registry<T> {
         Err(RegistryError::Contended.into())
     }
 
-    /// Like [`Self::delete`], if the document satisfies the preconditions.
+    /// Like [`Self::delete`], if the document satisfies the preconditions and this is no dry run.
     pub(crate) async fn delete_if(
         &self,
         name: &Name,
@@ -370,6 +374,9 @@ impl<T: Document> Registry<T> {
                 return Ok(false);
             };
             options.check(Some(stored_tag::<T>(&stored.value)))?;
+            if options.is_dry_run() {
+                return Ok(true);
+            }
             let delete = TxnOp::Delete(DeleteRequest::key(key.clone()));
             if let Some(revision) = swap(etcd, &key, stored.mod_revision, delete).await? {
                 self.wait_until_visible(revision).await;

@@ -155,13 +155,14 @@ async fn store_on_primary(
 ) -> Result<Option<u64>> {
     loop {
         let (current, version) = copy_limit::stored_with_version(&replica.view()).unzip();
-        options.check(Some(ETag::of(&current)))?;
         let new = match change {
-            Change::Set(new) => new,
-            Change::Patch(patch) => {
-                patch.apply(&Override { mib_per_second: current })?.mib_per_second
-            }
+            Change::Set(new) => Ok(new),
+            Change::Patch(patch) => patch
+                .apply(&Override { mib_per_second: current })
+                .map(|patched| patched.mib_per_second),
         };
+        options.check_write(Some(ETag::of(&current)), &|| new.as_ref().ok().map(ETag::of))?;
+        let new = new?;
         new.map_or(Ok(()), check_range)?;
         if options.is_dry_run() {
             return Ok(new);

@@ -25,16 +25,16 @@ struct Subject<'a> {
 }
 
 /// Sends a request, and retries it after a 503, which means that it was not applied.
-async fn send(
+async fn send<'a>(
     node: &Node,
     method: &Method,
     target: &str,
-    header: Option<(&str, &str)>,
+    headers: impl IntoIterator<Item = (&'a str, &'a str)> + Copy,
     body: &Value,
 ) -> Reply {
     let response = eventually("the service is available", async || {
         let mut request = node.client().request(method.clone(), node.url(target));
-        if let Some((name, value)) = header {
+        for (name, value) in headers {
             request = request.header(name, value);
         }
         if !body.is_null() {
@@ -106,6 +106,7 @@ impl Subject<'_> {
                 assert_eq!(reply.body["code"], code, "{method} {}", self.resource.path);
             }
         }
+        self.expect(404, Method::DELETE, "?dry_run=true", None, &Value::Null).await;
     }
 
     /// Leaves the resource with the value number 1.
@@ -147,7 +148,6 @@ impl Subject<'_> {
         {
             self.expect(400, method, query, None, &json!({ "no_such_setting": 1 })).await;
         }
-        self.expect(400, Method::DELETE, "?dry_run=true", None, &Value::Null).await;
         self.expect(400, Method::PUT, "", Some(("if-match", "")), &self.settings(2)).await;
         assert_eq!(self.expect_value(1).await.tag, first.tag, "{path}");
 
@@ -164,6 +164,53 @@ impl Subject<'_> {
         self.expect(200, Method::GET, "", Some(("if-none-match", &second.tag)), &Value::Null).await;
         self.expect_value(2).await;
         self.expect(200, Method::PATCH, "", Some(("if-match", &second.tag)), &change(3)).await;
+    }
+
+    /// Leaves the resource with the value number 3.
+    async fn check_dry_deletion(&self) {
+        let tag = self.expect_value(3).await.tag;
+        let deleted = match self.resource.lifecycle {
+            Lifecycle::Named { deleted, .. } => deleted,
+            Lifecycle::Singleton => 200,
+        };
+        let null = Value::Null;
+        for (status, query, header, body) in [
+            (deleted, "?dry_run=true", None, &null),
+            (deleted, "?dry_run", Some(("if-match", tag.as_str())), &null),
+            (deleted, "?dry_run=1", Some(("idempotency-key", "dry")), &null),
+            (412, "?dry_run=true", Some(("if-match", "\"0\"")), &null),
+            (400, "?dry_run=All", None, &null),
+            (400, "?dryRun=true", None, &null),
+            (400, "", Some(("x-dry-run", "true")), &null),
+            (400, "", None, &json!({ "dry_run": true })),
+        ] {
+            self.expect(status, Method::DELETE, query, header, body).await;
+            assert_eq!(self.expect_value(3).await.tag, tag, "{} {query}", self.resource.path);
+        }
+    }
+
+    /// Retries conditional writes that have an `Idempotency-Key`. Leaves the value number 3.
+    async fn check_retries(&self) {
+        let Resource { path, change, .. } = self.resource;
+        let mut tag = self.expect_value(3).await.tag;
+        for (method, n, body) in [(Method::PUT, 2, self.settings(2)), (Method::PATCH, 3, change(3))]
+        {
+            let headers = [("if-match", tag.as_str()), ("idempotency-key", method.as_str())];
+            let first = send(self.nodes[0], &method, path, headers, &body).await;
+            let retry = send(self.nodes[0], &method, path, headers, &body).await;
+            assert_eq!((first.status, retry.status), (200, 200), "{method} {path}: {retry:?}");
+            assert_eq!(retry.tag, first.tag, "{method} {path}");
+            // Without a key, the request may be that of another client.
+            self.expect(412, method.clone(), "", Some(headers[0]), &body).await;
+            let other = send(self.nodes[0], &Method::PUT, path, headers, &self.settings(1)).await;
+            assert_eq!(other.status, 412, "{path}: {other:?}");
+            tag = self.expect_value(n).await.tag;
+        }
+        let headers = [("if-none-match", "*"), ("idempotency-key", "create")];
+        for (n, status) in [(3, 200), (1, 412)] {
+            let reply = send(self.nodes[0], &Method::PUT, path, headers, &self.settings(n)).await;
+            assert_eq!(reply.status, status, "{path}: {reply:?}");
+        }
     }
 
     /// Sends writes with the same `tag` to all nodes at once. Returns the number of the only one that has
@@ -257,6 +304,8 @@ async fn every_resource_follows_conventions() {
         let subject = Subject { resource, nodes };
         subject.check_creation().await;
         subject.check_updates().await;
+        subject.check_dry_deletion().await;
+        subject.check_retries().await;
         subject.check_race_and_deletion().await;
     }
 }
@@ -271,6 +320,38 @@ async fn conditional_writes_through_different_brokers_do_not_overwrite_each_othe
         let subject = Subject { resource, nodes: brokers.iter().collect() };
         let created = ok(brokers[0].put(resource.path).json(&subject.settings(1))).await;
         subject.race(created.headers()["etag"].to_str().unwrap()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn put_succeeds_although_resource_is_deleted_concurrently() {
+    let broker = Node::start("broker").await;
+    for parent in PARENTS {
+        ok(broker.put(parent)).await;
+    }
+    for resource in &resources::of_broker() {
+        let subject = Subject { resource, nodes: vec![&broker] };
+        let path = resource.path;
+        let write = async {
+            for n in (1..=9).cycle().take(30) {
+                let settings = subject.settings(n);
+                let reply = send(&broker, &Method::PUT, path, None, &settings).await;
+                assert!(matches!(reply.status, 200 | 201), "{path}: {reply:?}");
+                assert!(reply.tag.starts_with('"'), "{path}: {reply:?}");
+                let returned = reply.body.pointer(resource.settings).unwrap();
+                let is_reset = matches!(resource.lifecycle, Lifecycle::Singleton);
+                assert!(is_reset || contains(returned, &settings), "{path}: {reply:?}");
+            }
+        };
+        let delete = async {
+            loop {
+                send(&broker, &Method::DELETE, path, None, &Value::Null).await;
+            }
+        };
+        tokio::select! {
+            () = write => {}
+            () = delete => {}
+        }
     }
 }
 

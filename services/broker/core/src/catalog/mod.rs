@@ -249,6 +249,11 @@ impl CatalogAdmin {
         let deadline = self.retry_deadline(topic.partitions.len());
         for partitions in topic.partitions.chunks(CONFIGURE_CONCURRENCY) {
             while let Err(error) = try_join_all(partitions.iter().map(configure)).await {
+                let directory = self.node.current_directory().await;
+                if directory.is_ok_and(|now| !now.groups.contains_key(&partitions[0].id())) {
+                    // A later change has deleted the topic.
+                    return Ok(());
+                }
                 let is_over = self.node.clock.now() >= deadline || self.node.stop.is_cancelled();
                 if is_over || !error.is_outage() {
                     return Err(error);
@@ -259,17 +264,27 @@ impl CatalogAdmin {
         Ok(())
     }
 
+    async fn configure_queue(&self, name: &Name, revision: u64) -> Result<(), MessageError> {
+        let Ok(queue) = self.node.directory().queue(name) else { return Ok(()) };
+        let Err(error) = self.router.run(&queue, ConfigureQueue { revision }).await else {
+            return Ok(());
+        };
+        match self.node.current_directory().await {
+            // A later change has deleted or retired the queue.
+            Ok(directory) if directory.queue_in(queue.id()).is_none() => Ok(()),
+            _ => Err(error),
+        }
+    }
+
     /// Waits until the groups that `command` affects have applied the new settings.
     async fn configure_groups(
         &self,
         command: &CatalogCommand,
         revision: u64,
     ) -> Result<(), MessageError> {
-        let directory = self.node.directory();
         match command {
             CatalogCommand::PutQueue { name, .. } | CatalogCommand::PutQueueAs { name, .. } => {
-                let Ok(queue) = directory.queue(name) else { return Ok(()) };
-                self.router.run(&queue, ConfigureQueue { revision }).await
+                self.configure_queue(name, revision).await
             }
             CatalogCommand::PutTopic { name: topic, .. }
             | CatalogCommand::PutTopicAs { name: topic, .. }

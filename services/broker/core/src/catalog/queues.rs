@@ -11,7 +11,6 @@ use messaging::frame::{self, Records};
 use messaging::ids::{Millis, Name};
 use messaging::queue::QueueOptions;
 
-use super::configure::ConfigureQueue;
 use super::{CatalogAdmin, check_name, check_queue_type, incomplete};
 use crate::error::{AdminError, Rejection};
 use crate::node::require_version;
@@ -75,9 +74,7 @@ impl CatalogAdmin {
             let changed = self.node.catalog.propose(payload).await?.reply?;
             let revision = self.node.local_catalog().await?.revision();
             self.wait_for_directory(revision, 0).await?;
-            if let Ok(queue) = self.node.directory().queue(&definition.name) {
-                self.router.run(&queue, ConfigureQueue { revision }).await.map_err(incomplete)?;
-            }
+            self.configure_queue(&definition.name, revision).await.map_err(incomplete)?;
             Ok(changed)
         })
     }

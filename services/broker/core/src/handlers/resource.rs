@@ -53,8 +53,8 @@ impl From<Command> for Change {
 /// The result of [`execute`].
 struct Executed {
     status: StatusCode,
-    /// The result of a dry run.
-    planned: Option<Representation>,
+    /// The catalog from which the change was derived.
+    before: Catalog,
 }
 
 /// Creates or replaces a resource with a command that does not depend on its current settings.
@@ -65,11 +65,13 @@ pub fn put<'a>(
     command: Command,
 ) -> Outcome<'a> {
     Box::pin(async move {
+        let edit = |_: &Catalog| Ok(command.clone().into());
         if !options.is_plain() {
-            return update(broker, options, resource, &|_| Ok(command.clone().into())).await;
+            return update(broker, options, resource, &edit).await;
         }
+        let before = broker.node.local_catalog().await.map_err(AdminError::from)?;
         let status = put_status(command.commit(broker).await?);
-        Ok(resource.read(broker).await?.with_status(status))
+        Ok(read_committed(broker, resource, &before, &edit).await?.with_status(status))
     })
 }
 
@@ -81,13 +83,50 @@ pub fn update<'a>(
     edit: &'a Edit<'a>,
 ) -> Outcome<'a> {
     Box::pin(async move {
-        let Executed { status, planned } = execute(broker, options, resource, edit).await?;
-        let representation = match planned {
-            Some(planned) => planned,
-            None => resource.read(broker).await?,
+        let Executed { status, before } = execute(broker, options, resource, edit).await?;
+        let representation = if options.is_dry_run() {
+            plan(broker, resource, &before, edit)?
+        } else {
+            read_committed(broker, resource, &before, edit).await?
         };
         Ok(representation.with_status(status))
     })
+}
+
+/// Returns the response to the committed write `edit`. `before` is a catalog without the write.
+///
+/// The write has succeeded even if the resource has been deleted since, or if its statistics are
+/// unavailable. The response then has the settings of the write, and empty statistics.
+pub fn read_committed<'a>(
+    broker: &'a Broker,
+    resource: &'a dyn Resource,
+    before: &'a Catalog,
+    edit: &'a Edit<'a>,
+) -> Outcome<'a> {
+    Box::pin(async move {
+        let read = resource.read(broker).await;
+        if let Ok(response) = read.or_else(|_| plan(broker, resource, before, edit)) {
+            return Ok(response);
+        }
+        // `before` may be older than a resource that the write refers to.
+        let after = broker.node.local_catalog().await.ok();
+        after.and_then(|after| plan(broker, resource, &after, edit).ok()).ok_or_else(|| {
+            let detail = "the change was stored, but its result cannot be read; read the settings";
+            Problem::new(Code::Indeterminate, detail)
+        })
+    })
+}
+
+/// Returns the resource as `edit` would leave it in `catalog`.
+fn plan(
+    broker: &Broker,
+    resource: &dyn Resource,
+    catalog: &Catalog,
+    edit: &Edit<'_>,
+) -> Result<Representation, Problem> {
+    let mut planned = catalog.clone();
+    edit(catalog)?.try_on(broker, &mut planned)?;
+    resource.describe(broker, &planned)
 }
 
 /// Deletes a resource. Without a precondition, the result for a missing one may be [`Changed::Unchanged`].
@@ -101,7 +140,11 @@ pub fn delete<'a>(
         if options.is_plain() {
             return command.commit(broker).await;
         }
-        execute(broker, options, resource, &|_| Ok(command.clone().into())).await?;
+        let edit = |_: &Catalog| Ok(command.clone().into());
+        let Executed { mut before, .. } = execute(broker, options, resource, &edit).await?;
+        if options.is_dry_run() {
+            command.try_on(broker, &mut before)?;
+        }
         Ok(Changed::Deleted)
     })
 }
@@ -114,6 +157,7 @@ pub const fn put_status(changed: Changed) -> StatusCode {
     }
 }
 
+/// Checks the preconditions, and commits the change unless the request is a dry run.
 async fn execute(
     broker: &Broker,
     options: &WriteOptions,
@@ -127,16 +171,15 @@ async fn execute(
             Err(_missing) if options.may_create() => None,
             Err(missing) => return Err(missing),
         };
-        options.check(current)?;
-        let change = edit(&read.catalog)?;
+        let planned = || plan(broker, resource, &read.catalog, edit).ok();
+        options.check_write(current, &|| planned().as_ref().map(Representation::tag))?;
         let status = if current.is_some() { StatusCode::OK } else { StatusCode::CREATED };
         if options.is_dry_run() {
-            let mut catalog = read.catalog;
-            change.try_on(broker, &mut catalog)?;
-            return Ok(Executed { status, planned: Some(resource.describe(broker, &catalog)?) });
+            return Ok(Executed { status, before: read.catalog });
         }
+        let change = edit(&read.catalog)?;
         if change.try_commit(broker, &read).await? {
-            return Ok(Executed { status, planned: None });
+            return Ok(Executed { status, before: read.catalog });
         }
     }
     Err(AdminError::Stale.into())
@@ -194,7 +237,12 @@ async fn commit_commands(
             committed => committed?,
         }
         for command in others {
-            command.commit(broker).await.map_err(partly_stored)?;
+            match command.commit(broker).await {
+                Err(problem) if !is_subscription_gone(&problem) => {
+                    return Err(partly_stored(&problem));
+                }
+                _ => {}
+            }
         }
     }
     // A command without an effect may be the retry of a change that is not in effect everywhere yet.
@@ -204,9 +252,14 @@ async fn commit_commands(
     Ok(true)
 }
 
+/// Returns true if the second step of a subscription's write has failed because of a concurrent deletion.
+/// That deletion would have removed the effect of the step anyway, so the write has succeeded.
+pub fn is_subscription_gone(problem: &Problem) -> bool {
+    matches!(problem.code(), Code::TopicNotFound | Code::SubscriptionNotFound)
+}
+
 /// A part of the change is stored, so the error must not report that nothing was done.
-#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
-fn partly_stored(problem: Problem) -> Problem {
+fn partly_stored(problem: &Problem) -> Problem {
     let detail = format!(
         "only a part of the change may be stored; read the settings and retry: {}",
         problem.details().detail

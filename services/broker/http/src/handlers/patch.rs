@@ -15,7 +15,7 @@ use axum::extract::State;
 use broker_core::Broker;
 use broker_core::error::NotFound;
 use broker_core::handlers::params::ExtendedName;
-use broker_core::handlers::resource::{self, Change, Resource as _};
+use broker_core::handlers::resource::{self, Change};
 use chassis::Caller;
 use chassis::extract::{MergePatch, Path};
 use chassis::problem::Problem;
@@ -89,15 +89,15 @@ async fn patch_subscription(
     patch: MergePatch,
 ) -> Result<Representation, Problem> {
     let resource = SubscriptionResource::new(&topic, &name);
+    let edit = |catalog: &Catalog| {
+        let stored_forward = ForwardSettings::stored(catalog, &topic, &name);
+        let (forward, patch) = ForwardRequest::split_patch(&patch, stored_forward)?;
+        let spec = patched_subscription(catalog, &topic, &name, &patch)?;
+        let new = NewSettings::validate(&broker, &caller, spec)?;
+        let forward = forward.validate(&caller, catalog, &topic, &name, new.has_push())?;
+        Ok(forward.with(resource.command(new)))
+    };
     if !options.is_plain() {
-        let edit = |catalog: &Catalog| {
-            let stored_forward = ForwardSettings::stored(catalog, &topic, &name);
-            let (forward, patch) = ForwardRequest::split_patch(&patch, stored_forward)?;
-            let spec = patched_subscription(catalog, &topic, &name, &patch)?;
-            let new = NewSettings::validate(&broker, &caller, spec)?;
-            let forward = forward.validate(&caller, catalog, &topic, &name, new.has_push())?;
-            Ok(forward.with(resource.command(new)))
-        };
         return resource::update(&broker, &options, &resource, &edit).await;
     }
     // This way also works while a broker runs an earlier release.
@@ -110,9 +110,9 @@ async fn patch_subscription(
     };
     let has_push = patched(&catalog)?.has_push();
     let forward = forward.validate(&caller, &catalog, &topic, &name, has_push)?;
-    let edit = |catalog: &Catalog| patched(catalog).map(|new| resource.command(new));
-    forward.around(&broker, broker.catalog.update(edit)).await?;
-    resource.read(&broker).await
+    let command = |catalog: &Catalog| patched(catalog).map(|new| resource.command(new));
+    forward.around(&broker, broker.catalog.update(command)).await?;
+    resource::read_committed(&broker, &resource, &catalog, &edit).await
 }
 
 /// The settings of a subscription after the patch.

@@ -89,18 +89,18 @@ async fn put(
     let resource = SubscriptionResource::new(&topic, &name);
     let command = resource.command(new);
     let forward = ForwardRequest::of_put(&body)?;
+    let edit = |catalog: &Catalog| {
+        let forward = forward.clone().validate(&caller, catalog, &topic, &name, has_push)?;
+        Ok(forward.with(command.clone()))
+    };
     if !options.is_plain() {
-        let edit = |catalog: &Catalog| {
-            let forward = forward.clone().validate(&caller, catalog, &topic, &name, has_push)?;
-            Ok(forward.with(command.clone()))
-        };
         return resource::update(&broker, &options, &resource, &edit).await;
     }
     let catalog = forward.catalog(&broker).await?;
-    let forward = forward.validate(&caller, &catalog, &topic, &name, has_push)?;
-    let put = async { Ok(broker.catalog.change(command).await?) };
-    let changed = forward.around(&broker, put).await?;
-    Ok(resource.read(&broker).await?.with_status(put_status(changed)))
+    let forward_change = forward.clone().validate(&caller, &catalog, &topic, &name, has_push)?;
+    let put = async { Ok(broker.catalog.change(command.clone()).await?) };
+    let status = put_status(forward_change.around(&broker, put).await?);
+    Ok(resource::read_committed(&broker, &resource, &catalog, &edit).await?.with_status(status))
 }
 
 /// Get a subscription

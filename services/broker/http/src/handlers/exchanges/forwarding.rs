@@ -9,7 +9,7 @@ use api::broker::latest::SubscriptionView;
 use broker_core::Broker;
 use broker_core::error::AdminError;
 use broker_core::exchanges::ExchangeError;
-use broker_core::handlers::resource::{Change, Command};
+use broker_core::handlers::resource::{Change, Command, is_subscription_gone};
 use broker_core::node::require_version;
 use chassis::Caller;
 use chassis::extract::{MergePatch, Replacement, decode_json};
@@ -163,8 +163,11 @@ impl ForwardChange {
             broker.exchanges.change(command.clone()).await?;
         }
         let changed = change_subscription.await?;
-        if let Self::Start(command) = self {
-            broker.exchanges.change(command).await.map_err(after_change)?;
+        if let Self::Start(command) = self
+            && let Err(problem) = broker.exchanges.change(command).await.map_err(after_change)
+            && !is_subscription_gone(&problem)
+        {
+            return Err(problem);
         }
         Ok(changed)
     }
