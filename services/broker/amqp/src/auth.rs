@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{MutexGuard, PoisonError};
 
 use amqp::{Exception, ReplyCode};
 use api::auth::Role;
@@ -93,19 +92,15 @@ impl Client {
     pub(crate) fn owns(&self, queue: &Name) -> bool {
         let directory = self.broker().node.directory();
         let owner = directory.queues.get(queue).and_then(|queue| queue.options.owner);
-        owner == Some(self.session) || self.lock_generated_queues().contains(queue)
+        owner == Some(self.session) || self.generated_queues.lock().contains(queue)
     }
 
     /// Records a server-named queue of this connection, and forgets those that have been deleted.
     pub(crate) fn adopt(&self, queue: &Name) {
-        let mut generated = self.lock_generated_queues();
+        let mut generated = self.generated_queues.lock();
         let directory = self.broker().node.directory();
         generated.retain(|name| directory.queues.contains_key(name));
         generated.insert(queue.clone());
-    }
-
-    fn lock_generated_queues(&self) -> MutexGuard<'_, BTreeSet<Name>> {
-        self.generated_queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes an administrative change to the audit log, as the middleware does for HTTP.

@@ -4,13 +4,14 @@
 //! `FuturesUnordered` does that too, but gives no access to a channel by its number.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 use amqp::Exception;
 use amqp::session::Command;
 use futures_util::task::AtomicWaker;
+use mutex::Mutex;
 
 use crate::channel::{Channel, Deliveries};
 
@@ -47,12 +48,6 @@ struct RunQueue {
     connection: AtomicWaker,
 }
 
-impl RunQueue {
-    fn numbers(&self) -> MutexGuard<'_, VecDeque<u16>> {
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 struct ChannelWaker {
     number: u16,
     is_queued: AtomicBool,
@@ -64,7 +59,7 @@ impl ChannelWaker {
     fn schedule(&self) -> bool {
         let is_new = !self.is_queued.swap(true, Ordering::AcqRel);
         if is_new {
-            self.run_queue.numbers().push_back(self.number);
+            self.run_queue.numbers.lock().push_back(self.number);
         }
         is_new
     }
@@ -145,13 +140,13 @@ impl ChannelSet {
     /// has closed. After any result, the caller must send `out`.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>, out: &mut Vec<u8>) -> Poll<ClosedChannel> {
         self.run_queue.connection.register(cx.waker());
-        let woken = self.run_queue.numbers().len();
+        let woken = self.run_queue.numbers.lock().len();
         for _ in 0..woken {
             if out.len() >= MAX_OUTPUT_BYTES {
                 cx.waker().wake_by_ref();
                 break;
             }
-            let Some(number) = self.run_queue.numbers().pop_front() else { break };
+            let Some(number) = self.run_queue.numbers.lock().pop_front() else { break };
             let Some(entry) = self.entries.get_mut(&number) else { continue };
             entry.handle.is_queued.swap(false, Ordering::AcqRel);
             let mut channel_cx = Context::from_waker(&entry.waker);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use amqp::{Exception, ReplyCode};
 use broker_core::Broker;
@@ -10,6 +10,7 @@ use broker_core::sessions::SessionId;
 use chassis::Caller;
 use chassis::connections::Listing;
 use messaging::ids::Name;
+use mutex::Mutex;
 
 use crate::errors::precondition_failed;
 use crate::server::Server;

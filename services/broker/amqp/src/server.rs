@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use amqp::{Exception, ReplyCode};
@@ -13,6 +13,7 @@ use chassis::Context;
 use chassis::auth::TokenVerifier;
 use chassis::budget::Budget;
 use chassis::rate_limit::RateLimits;
+use mutex::Mutex;
 
 use crate::assembly::AssemblyPermits;
 use crate::config::AmqpSettings;
@@ -80,7 +81,7 @@ impl Server {
     /// Logs the error with which the broker closes a connection.
     pub(crate) fn log_close(&self, peer: SocketAddr, exception: &Exception) {
         let now = self.broker.node.clock.now();
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         if logged.get(&exception.code).is_none_or(|last| now - *last >= LOG_INTERVAL) {
             logged.insert(exception.code, now);
             tracing::info!(%peer, reason = exception.to_string(), "closed an AMQP connection");

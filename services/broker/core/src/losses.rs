@@ -5,11 +5,12 @@
 //! token, so a cause must not quote an error.
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
 use chassis::health::Health;
+use mutex::{Mutex, MutexGuard};
 
 /// Time after its last loss for which a source is reported.
 const RETENTION: Duration = Duration::from_secs(300);
@@ -130,7 +131,7 @@ impl RecentLosses {
 
     fn recent(&self) -> MutexGuard<'_, Vec<Source>> {
         let now = self.clock.now();
-        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sources = self.sources.lock();
         sources.retain(|source| now.saturating_duration_since(source.last_at) < RETENTION);
         sources
     }

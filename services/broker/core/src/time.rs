@@ -12,12 +12,13 @@
 //! a stamp that this broker has applied, or a time that it has received with a peer call. A command that
 //! a broker proposes as the result of another one then never has the earlier stamp.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chassis::clock::{Clock, Uptime};
 use chassis::clock_file::Skew;
+use mutex::Mutex;
 
 /// Clocks that differ by no more than this agree; it covers the latency of the comparison.
 pub const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
@@ -205,7 +206,7 @@ impl Time {
     fn take_suspended_ms(&self) -> i64 {
         let uptime = self.0.clock.uptime();
         let reading = uptime.map(|uptime| UptimeReading { uptime, elapsed_ms: self.elapsed_ms() });
-        let mut last_reading = self.0.last_reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_reading = self.0.last_reading.lock();
         let suspended = match (&reading, &*last_reading) {
             (Some(current), Some(earlier)) => current.suspended_since(earlier),
             _ => None,

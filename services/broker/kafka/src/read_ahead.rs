@@ -3,12 +3,13 @@
 //! A consumer has one fetch in flight. Without this, the broker and the consumer would take turns.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker_core::directory::{GroupId, PartitionHandle};
 use broker_core::topics::fetch::{FetchBatches, Fetched};
 use erased::SpawnErased as _;
+use mutex::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -34,10 +35,6 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
-    fn lock(&self) -> MutexGuard<'_, HashMap<GroupId, StartedRead>> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts a read, unless memory is short.
     pub(crate) fn start(
         &self,
@@ -45,7 +42,7 @@ impl ReadAhead {
         partition: &Arc<PartitionHandle>,
         read: FetchBatches,
     ) {
-        let mut reads = self.lock();
+        let mut reads = self.reads.lock();
         reads.retain(|_, started| !started.claim.is_closed());
         let mut charge = server.budget.charge();
         if reads.len() >= MAX_PARTITIONS || charge.resize(read.max_bytes as u64).is_err() {
@@ -70,7 +67,7 @@ impl ReadAhead {
 
     /// Returns the batches that were read ahead for `read`. Their bounds are out of date.
     pub(crate) async fn take(&self, partition: GroupId, read: FetchBatches) -> Option<Fetched> {
-        let started = self.lock().remove(&partition)?;
+        let started = self.reads.lock().remove(&partition)?;
         let is_same = started.read.from == read.from && started.read.isolation == read.isolation;
         if !is_same || started.read.max_bytes > read.max_bytes {
             return None;

@@ -4,9 +4,10 @@
 //! removed some time after the last rebalance instead.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use mutex::Mutex;
 use telemetry::metrics::{Counter, Family, MAX_SERIES, Registry};
 use tokio::time::Instant;
 
@@ -33,7 +34,7 @@ impl Rebalances {
     }
 
     pub(crate) fn count(&self, group: &str, now: Instant) {
-        let mut last_rebalances = self.lock();
+        let mut last_rebalances = self.last_rebalances.lock();
         self.counters.with(&[group]).inc();
         if last_rebalances.len() < MAX_SERIES || last_rebalances.contains_key(group) {
             last_rebalances.insert(group.to_owned(), now);
@@ -41,17 +42,13 @@ impl Rebalances {
     }
 
     fn expire(&self, now: Instant) {
-        self.lock().retain(|group, last_rebalance| {
+        self.last_rebalances.lock().retain(|group, last_rebalance| {
             let is_recent = now.saturating_duration_since(*last_rebalance) < RETENTION;
             if !is_recent {
                 self.counters.remove(&[group]);
             }
             is_recent
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        self.last_rebalances.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,11 +4,12 @@
 //! `throttle_time_ms`, and then mutes the connection for that time. As in Kafka, only `Produce` and `Fetch`
 //! wait for the byte rate, so that a throttled consumer can still send heartbeats and commit offsets.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use chassis::rate_limit::{Pause, RateLimiter, Resource};
 use kafka::protocol::{ApiKey, Request, RequestHeader, Response};
+use mutex::Mutex;
 
 /// The rate limit of one connection. Clones share the mute.
 #[derive(Clone)]
@@ -32,14 +33,10 @@ impl Throttle {
         Self { limiter, mute: Arc::default(), settled_resources: 0 }
     }
 
-    fn mute(&self) -> MutexGuard<'_, Option<Pause>> {
-        self.mute.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Mutes the connection while the client is in debt for one of `resources`.
     fn mute_for_debt(&self, resources: &[Resource]) {
         let Some(pause) = self.limiter.pause(resources) else { return };
-        let mut mute = self.mute();
+        let mut mute = self.mute.lock();
         if mute.as_ref().is_none_or(|current| current.remaining() < pause.remaining()) {
             *mute = Some(pause);
         }
@@ -47,7 +44,7 @@ impl Throttle {
 
     /// Returns the pause during which the connection must handle no request.
     pub(crate) fn active_mute(&self) -> Option<Pause> {
-        self.mute().clone().filter(|pause| !pause.remaining().is_zero())
+        self.mute.lock().clone().filter(|pause| !pause.remaining().is_zero())
     }
 
     async fn unmuted(&self) {

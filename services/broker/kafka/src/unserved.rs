@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kafka::protocol::apis::add_partitions_to_txn::AddPartitionsToTxnResponse;
@@ -15,6 +14,7 @@ use kafka::protocol::apis::txn_offset_commit::{
 };
 use kafka::protocol::{ApiKey, Request, RequestHeader, Response, ResponseCode, api_name};
 use kafka::{DecodeError, ErrorCode};
+use mutex::Mutex;
 use telemetry::metrics::{Counter, Family, Registry};
 use tokio::time::Instant;
 
@@ -137,7 +137,7 @@ impl UnservedRequests {
         let client_id = header.and_then(|header| header.client_id.as_deref());
         let client_id = shortened(client_id.or(sender.id).unwrap_or_default());
         let kind = RequestKind { reason, key, version, client_id: client_id.to_owned() };
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.warnings.lock();
         let Some(suppressed) = warnings.claim(kind, Instant::now()) else { return };
         drop(warnings);
 

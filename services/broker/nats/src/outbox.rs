@@ -4,14 +4,15 @@
 //! client's earlier operations have caused.
 //! **Invariant:** no message of a subscription follows a reply that was sent after its sink was closed.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use broker_core::live::{self, Delivery, HIGH_WATER_BYTES, Sink};
 use chassis::wire::Pusher;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use mutex::Mutex;
 use nats::MessageEncoder;
 use tokio::sync::Notify;
 
@@ -55,7 +56,7 @@ impl Outbox {
     }
 
     pub(crate) fn take_finished_sids(&self) -> Vec<Box<[u8]>> {
-        std::mem::take(&mut self.finished_sids.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.finished_sids.lock())
     }
 }
 
@@ -116,7 +117,7 @@ impl Sink for SubscriptionSink {
     fn finished(&self) {
         let Outbox { finished_sids, has_finished_sids, .. } = &*self.outbox;
         let sid = self.encoder.sid().into();
-        finished_sids.lock().unwrap_or_else(PoisonError::into_inner).push(sid);
+        finished_sids.lock().push(sid);
         has_finished_sids.notify_one();
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use broker_core::Broker;
@@ -13,6 +13,7 @@ use chassis::auth::TokenVerifier;
 use chassis::problem::Problem;
 use chassis::rate_limit::RateLimits;
 use chassis::{Caller, Context};
+use mutex::Mutex;
 use nats::{Info, ServerError};
 use tokio_util::sync::CancellationToken;
 
@@ -115,7 +116,7 @@ impl Server {
     /// Returns true if an error may have a log line and a span.
     pub(crate) fn claim_report(&self, error: &ServerError) -> bool {
         let now = self.broker.node.clock.now();
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = self.reported.lock();
         let is_due = reported.get(error.label()).is_none_or(|last| now - *last >= REPORT_INTERVAL);
         if is_due {
             reported.insert(error.label(), now);

@@ -1,12 +1,13 @@
 //! The broker's decisions in the handshake: the protocol, the login and the virtual host.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use amqp::frame::{self, PROTOCOL_HEADER};
 use amqp::session::{Login, Session};
 use amqp::{Exception, ReplyCode, ShortString};
 use chassis::wire::{CloseReason, Reply};
 use futures_util::FutureExt as _;
+use mutex::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::{Connection, Phase};

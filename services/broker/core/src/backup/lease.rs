@@ -1,12 +1,13 @@
 //! One backup's connection to the brokers whose replicas it reads.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{GroupId, NodeId};
 use erased::{SpawnErased as _, join_all};
 use messaging::catalog::CATALOG;
+use mutex::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -58,7 +59,7 @@ impl Lease {
             let mut first_error = None;
             let mut is_transient = false;
             for &node in nodes {
-                self.caller.called.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
+                self.caller.called.lock().insert(node);
                 match self.caller.call(node, group, step.clone()).await {
                     Ok(reply) => return Ok((node, reply)),
                     Err(error) => {
@@ -102,7 +103,7 @@ impl Caller {
 
     /// Failures are ignored: an unreachable broker lets the session expire.
     async fn broadcast(&self, step: Step) {
-        let nodes = self.called.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let nodes = self.called.lock().clone();
         join_all(nodes.into_iter().map(|node| self.call(node, CATALOG, step.clone()))).await;
     }
 }

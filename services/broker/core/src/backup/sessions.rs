@@ -1,11 +1,12 @@
 //! The replicas that this broker holds for running backups.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use consensus::GroupId;
 use erased::SpawnErased as _;
+use mutex::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -49,7 +50,7 @@ impl Sessions {
 
     /// Returns true if a backup has yet to read this broker's replica of `group`.
     pub(crate) fn needs(&self, group: GroupId) -> bool {
-        let sessions = self.lock();
+        let sessions = self.sessions.lock();
         let mut replicas = sessions.values().filter_map(|session| session.groups.get(&group));
         replicas.any(|replica| replica.capture.strong_count() > 0)
     }
@@ -63,7 +64,7 @@ impl Sessions {
     pub(super) fn insert(self: &Arc<Self>, backup: u64, group: GroupId, source: Source) {
         let capture = source.capture();
         let replica = PinnedReplica { capture, source: Arc::new(tokio::sync::Mutex::new(source)) };
-        let mut sessions = self.lock();
+        let mut sessions = self.sessions.lock();
         let session = sessions.entry(backup).or_insert_with(|| {
             self.node.tasks.spawn_erased(expire(self.clone(), backup));
             Session { renewed: Instant::now(), groups: BTreeMap::new() }
@@ -72,27 +73,26 @@ impl Sessions {
     }
 
     pub(super) fn get(&self, backup: u64, group: GroupId) -> Option<SharedSource> {
-        Some(Arc::clone(&self.lock().get(&backup)?.groups.get(&group)?.source))
+        Some(Arc::clone(&self.sessions.lock().get(&backup)?.groups.get(&group)?.source))
     }
 
     pub(super) fn renew(&self, backup: u64) {
-        if let Some(session) = self.lock().get_mut(&backup) {
+        if let Some(session) = self.sessions.lock().get_mut(&backup) {
             session.renewed = Instant::now();
         }
     }
 
     pub(super) fn release(&self, backup: u64) {
-        let session = self.lock().remove(&backup);
+        let session = self.sessions.lock().remove(&backup);
         // Freeing large states must not hold the lock.
         drop(session);
     }
 
     fn is_alive(&self, backup: u64) -> bool {
-        self.lock().get(&backup).is_some_and(|session| session.renewed.elapsed() < SESSION_TTL)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Session>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions
+            .lock()
+            .get(&backup)
+            .is_some_and(|session| session.renewed.elapsed() < SESSION_TTL)
     }
 }
 

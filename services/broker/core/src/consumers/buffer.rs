@@ -6,13 +6,14 @@
 //! prefetch, and a lower limit takes time to arrive. The buffer then declines the excess.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use chassis::budget::Charge;
 use messaging::ack::AckId;
 use messaging::consumers::{Credit, Settlement};
 use messaging::ids::Name;
+use mutex::Mutex;
 
 use super::mailbox::{Command, Completion, Mailbox};
 use super::ops::LeasedJob;

@@ -1,6 +1,6 @@
 //! The handle through which one channel or stream consumes from any number of queues.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -8,13 +8,14 @@ use erased::join_all;
 use futures_util::future::BoxFuture;
 use messaging::consumers::{ConsumerSpec, Settlement};
 use messaging::ids::{Name, SessionId};
+use mutex::Mutex;
 use tokio::sync::oneshot;
 
 use super::buffer::{Buffer, SharedBuffer};
 use super::mailbox::{Command, GetRequest, Subscription};
 use super::{
     AckMode, ClientInfo, ConsumerId, ConsumerOptions, Disposition, Event, Fetched, Lease, Shared,
-    SubscribeError, lock,
+    SubscribeError,
 };
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError, NotFound};
@@ -37,7 +38,7 @@ struct CancelGuard(Option<(SharedBuffer, ConsumerId)>);
 impl Drop for CancelGuard {
     fn drop(&mut self) {
         if let Some((buffer, consumer)) = self.0.take() {
-            lock(&buffer).cancel(consumer, None);
+            buffer.lock().cancel(consumer, None);
         }
     }
 }
@@ -79,7 +80,7 @@ impl Inbox {
             let (reply, replied) = oneshot::channel();
             {
                 // The lock orders the subscription before the first change of its credit.
-                let mut locked = lock(&buffer);
+                let mut locked = buffer.lock();
                 let credit = locked.add_consumer(id, link.clone(), ack, options.prefetch);
                 spec.credit = credit.ok_or(MessageError::from(LogError::Stopped))?;
                 let subscription =
@@ -111,7 +112,7 @@ impl Inbox {
     /// future resolves when the leader has removed the consumer, or after a timeout.
     pub fn cancel(&self, consumer: ConsumerId) -> BoxFuture<'static, ()> {
         let (done, cancelled) = oneshot::channel();
-        lock(&self.buffer).cancel(consumer, Some(done));
+        self.buffer.lock().cancel(consumer, Some(done));
         let timeout = self.timeout;
         Box::pin(async move {
             // After the timeout, the link still retries in the background.
@@ -142,7 +143,7 @@ impl Inbox {
             }));
             let fetched = await_reply(replied, &queue, timeout).await?;
             if let (Some(fetched), AckMode::Automatic) = (&fetched, ack) {
-                lock(&buffer).settle(fetched.delivery.lease, Settlement::Ack);
+                buffer.lock().settle(fetched.delivery.lease, Settlement::Ack);
             }
             Ok(fetched)
         })
@@ -150,12 +151,12 @@ impl Inbox {
 
     /// Changes the maximum number of unsettled messages of a running consumer.
     pub fn set_prefetch(&self, consumer: ConsumerId, prefetch: Option<u32>) {
-        lock(&self.buffer).set_prefetch(consumer, prefetch);
+        self.buffer.lock().set_prefetch(consumer, prefetch);
     }
 
     /// Changes the maximum number of unsettled messages of all consumers together.
     pub fn set_shared_prefetch(&self, prefetch: Option<u32>) {
-        lock(&self.buffer).set_shared_prefetch(prefetch);
+        self.buffer.lock().set_shared_prefetch(prefetch);
     }
 
     /// Settles a delivery in the background, even if its consumer has ended. An unknown lease is
@@ -166,19 +167,19 @@ impl Inbox {
             Disposition::Requeue => Settlement::Requeue,
             Disposition::Reject => Settlement::Reject,
         };
-        lock(&self.buffer).settle(lease, settlement);
+        self.buffer.lock().settle(lease, settlement);
     }
 
     /// Returns the next event. While the caller does not poll, the inbox buffers a few MiB and then
     /// pauses its consumers.
     pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Event> {
-        lock(&self.buffer).poll_next(cx)
+        self.buffer.lock().poll_next(cx)
     }
 
     /// Resolves when the leaders have applied the earlier settlements and logged the acks, or after
     /// a timeout.
     pub fn flush(&self) -> BoxFuture<'static, ()> {
-        let links = lock(&self.buffer).unflushed();
+        let links = self.buffer.lock().unflushed();
         let flushes: Vec<_> = links
             .iter()
             .map(|link| {
@@ -205,7 +206,7 @@ impl Inbox {
         // this broker is not the message's fault.
         let is_draining = self.shared.router.node.draining.is_cancelled();
         let settlement = if is_draining { Settlement::Release } else { Settlement::Abandon };
-        lock(&self.buffer).close(settlement);
+        self.buffer.lock().close(settlement);
     }
 }
 

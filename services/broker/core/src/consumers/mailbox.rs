@@ -3,14 +3,13 @@
 //! Sending never waits, so that a client can settle while the queue has no leader. The link takes
 //! all commands whenever it runs, and their number is bounded by the consumers and leases.
 
-use std::sync::Mutex;
-
 use messaging::ack::AckId;
 use messaging::consumers::{ConsumerSpec, Credit, Settlement};
+use mutex::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::buffer::SharedBuffer;
-use super::{AckMode, ConsumerId, Fetched, SubscribeError, lock};
+use super::{AckMode, ConsumerId, Fetched, SubscribeError};
 
 /// Notifies a caller when it is dropped.
 pub(super) type Completion = oneshot::Sender<()>;
@@ -63,7 +62,7 @@ struct State {
 impl Mailbox {
     /// Queues a command, or drops it if the link has ended.
     pub(super) fn send(&self, command: Command) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_closed {
             return;
         }
@@ -74,18 +73,18 @@ impl Mailbox {
     }
 
     pub(super) fn take(&self) -> Vec<Command> {
-        std::mem::take(&mut lock(&self.state).commands)
+        std::mem::take(&mut self.state.lock().commands)
     }
 
     /// Takes the last commands, and drops all later ones.
     pub(super) fn close(&self) -> Vec<Command> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_closed = true;
         std::mem::take(&mut state.commands)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        lock(&self.state).commands.is_empty()
+        self.state.lock().commands.is_empty()
     }
 
     /// Resolves when a command may have arrived.

@@ -24,8 +24,8 @@ mod mailbox;
 pub(crate) mod ops;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::problem::Code;
@@ -36,6 +36,7 @@ use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use messaging::consumers::{ConsumerSpec, LinkId, MAX_CONSUMERS};
 use messaging::ids::{Name, SessionId};
+use mutex::Mutex;
 
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
@@ -262,7 +263,7 @@ impl Shared {
 
     /// Returns the mailbox of a queue's link. The link runs while any reference to it exists.
     fn link(self: &Arc<Self>, queue: &Arc<QueueHandle>) -> Arc<Mailbox> {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         let mailbox = links.entry(queue.route.id).or_insert_with(|| {
             let mailbox = Arc::new(Mailbox::default());
             let link = link::Link::new(self.clone(), queue.clone(), mailbox.clone());
@@ -274,7 +275,7 @@ impl Shared {
 
     /// Removes a link unless an inbox refers to it or has sent it a command. Returns true if it did.
     fn retire_link(&self, group: GroupId, mailbox: &Arc<Mailbox>) -> bool {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         // The map and the link's task have one reference each.
         let is_unused = Arc::strong_count(mailbox) == 2 && mailbox.is_empty();
         if is_unused {
@@ -282,9 +283,4 @@ impl Shared {
         }
         is_unused
     }
-}
-
-/// Locks a mutex. A panic in another task must not also end the consumers of this one.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

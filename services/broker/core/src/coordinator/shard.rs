@@ -4,7 +4,6 @@
 //! the term, or when a write fails, because its state may then be ahead of the log.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 use consensus::{GroupId, Term};
 use erased::SpawnErased as _;
@@ -15,6 +14,7 @@ use kafka::group::{StoredRecord, Ticket};
 use messaging::frame::{self, Envelope, Records};
 use messaging::partition::{KeyedRecord, PartitionCommand, PartitionReply};
 use messaging::skip::SkipIds;
+use mutex::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Coordinator, History, Writes};
@@ -69,7 +69,7 @@ impl<C: Coordinator> Shards<C> {
     /// Returns the queue of the task for the current term, which it starts if none is running.
     fn sender(&self, ctx: &OpContext<PartitionHandle>) -> Result<mpsc::Sender<Call<C>>, LogError> {
         let term = ctx.term()?;
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         if let Some(existing) = running.get(&ctx.group.id()) {
             if existing.term > term {
                 return Err(LogError::NoLeader { hint: None });

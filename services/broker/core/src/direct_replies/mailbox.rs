@@ -1,12 +1,13 @@
 //! The mailboxes of one broker, which hold replies until their connections write them.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use consensus::NodeId;
 use messaging::frame::Record;
+use mutex::Mutex;
 
 use super::ReplyOutcome;
 use super::address::{Address, MailboxId};
@@ -47,14 +48,10 @@ fn memory_bytes(reply: &Record) -> usize {
 }
 
 impl Mailboxes {
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn open(self: &Arc<Self>, broker: NodeId) -> Mailbox {
         // The thread's generator is cryptographically secure.
         let id = rand::random();
-        self.lock().open.insert(id, UnreadReplies::default());
+        self.0.lock().open.insert(id, UnreadReplies::default());
         Mailbox {
             mailboxes: self.clone(),
             id,
@@ -63,14 +60,14 @@ impl Mailboxes {
     }
 
     pub(super) fn is_open(&self, id: MailboxId) -> bool {
-        self.lock().open.contains_key(&id)
+        self.0.lock().open.contains_key(&id)
     }
 
     pub(super) fn deliver(&self, id: MailboxId, mut reply: Record) -> ReplyOutcome {
         // A slice would keep the responder's whole read buffer alive, which no limit here counts.
         reply.body = Bytes::copy_from_slice(&reply.body);
         let bytes = memory_bytes(&reply);
-        let mut guard = self.lock();
+        let mut guard = self.0.lock();
         let table = &mut *guard;
         let Some(unread) = table.open.get_mut(&id) else { return ReplyOutcome::NoRecipient };
         let is_broker_full = table.total_bytes + bytes > MAX_TOTAL_BYTES;
@@ -106,7 +103,7 @@ impl Mailbox {
 
     /// Takes the oldest reply.
     pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Record> {
-        let mut guard = self.mailboxes.lock();
+        let mut guard = self.mailboxes.0.lock();
         let table = &mut *guard;
         let unread = table.open.get_mut(&self.id).expect("a mailbox is open until it is dropped");
         let Some(reply) = unread.replies.pop_front() else {
@@ -122,7 +119,7 @@ impl Mailbox {
 
 impl Drop for Mailbox {
     fn drop(&mut self) {
-        let mut table = self.mailboxes.lock();
+        let mut table = self.mailboxes.0.lock();
         if let Some(unread) = table.open.remove(&self.id) {
             table.total_bytes -= unread.bytes;
         }
@@ -171,14 +168,14 @@ mod tests {
         assert_eq!(next_size(&mailbox).await, half);
         assert_eq!(mailboxes.deliver(mailbox.id, reply(half)), ReplyOutcome::Delivered);
         drop(mailbox);
-        assert_eq!(mailboxes.lock().total_bytes, 0);
+        assert_eq!(mailboxes.0.lock().total_bytes, 0);
     }
 
     #[test]
     fn full_broker_still_delivers_small_replies() {
         let mailboxes = Arc::<Mailboxes>::default();
         let mailbox = mailboxes.open(NodeId(1));
-        mailboxes.lock().total_bytes = MAX_TOTAL_BYTES;
+        mailboxes.0.lock().total_bytes = MAX_TOTAL_BYTES;
         assert_eq!(mailboxes.deliver(mailbox.id, reply(RESERVED_BYTES)), ReplyOutcome::MailboxFull);
         assert_eq!(mailboxes.deliver(mailbox.id, reply(1_000)), ReplyOutcome::Delivered);
     }

@@ -9,8 +9,8 @@ mod topic_id;
 mod topic_watchers;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use api::broker::REPLY_QUEUE;
 use consensus::Term;
@@ -25,6 +25,7 @@ use messaging::dispatch::LeasedMessage;
 use messaging::ids::{Epoch, Name, SessionId, SubscriptionId};
 use messaging::queue::QueueOptions;
 use messaging::routing::RoutingTable;
+use mutex::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -542,11 +543,11 @@ impl<K> Default for ReturnedDeliveries<K> {
 
 impl<K> ReturnedDeliveries<K> {
     pub(crate) fn put(&self, scope: K, leased: Vec<LeasedMessage>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((scope, leased));
+        self.0.lock().push((scope, leased));
     }
 
     pub(crate) fn take(&self) -> Vec<(K, Vec<LeasedMessage>)> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

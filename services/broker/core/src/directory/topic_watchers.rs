@@ -2,10 +2,11 @@
 //! that a catalog change costs nothing for the other subscribers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use messaging::ids::Name;
 use messaging::subject::Pattern;
+use mutex::Mutex;
 use tokio::sync::Notify;
 
 /// Maximum number of names that wait for one subscriber. Beyond it, the subscriber examines all topics.
@@ -52,7 +53,7 @@ impl TopicWatchers {
         prefix.truncate(prefix.find(['*', '>']).unwrap_or(prefix.len()));
         let watcher =
             Arc::new(Watcher { pattern, pending: Mutex::default(), notify: Notify::new() });
-        let mut registry = lock(&self.0);
+        let mut registry = self.0.lock();
         let number = registry.next_number;
         registry.next_number += 1;
         registry.by_prefix.entry(prefix.clone()).or_default().insert(number, watcher.clone());
@@ -63,7 +64,7 @@ impl TopicWatchers {
     pub(crate) fn notify(&self, topic: &Name) {
         let name = topic.as_str();
         let parents = name.match_indices('.').map(|(dot, _)| &name[..=dot]);
-        let registry = lock(&self.0);
+        let registry = self.0.lock();
         for prefix in parents.chain(["", name]) {
             let watchers = registry.by_prefix.get(prefix).into_iter().flat_map(BTreeMap::values);
             for watcher in watchers.filter(|watcher| watcher.pattern.matches(name)) {
@@ -75,7 +76,7 @@ impl TopicWatchers {
 
 impl Watcher {
     fn add(&self, topic: &Name) {
-        let mut pending = lock(&self.pending);
+        let mut pending = self.pending.lock();
         let changed = pending.get_or_insert_with(|| ChangedTopics::Named(BTreeSet::new()));
         if let ChangedTopics::Named(names) = changed {
             names.insert(topic.clone());
@@ -95,7 +96,7 @@ impl TopicWatch {
     /// Waits for the next changes. Cancelling it loses none.
     pub(crate) async fn changed(&self) -> ChangedTopics {
         loop {
-            let pending = lock(&self.watcher.pending).take();
+            let pending = self.watcher.pending.lock().take();
             match pending {
                 Some(changed) => return changed,
                 None => self.watcher.notify.notified().await,
@@ -106,17 +107,13 @@ impl TopicWatch {
 
 impl Drop for TopicWatch {
     fn drop(&mut self) {
-        let mut registry = lock(&self.watchers.0);
+        let mut registry = self.watchers.0.lock();
         let Some(watchers) = registry.by_prefix.get_mut(&self.prefix) else { return };
         watchers.remove(&self.number);
         if watchers.is_empty() {
             registry.by_prefix.remove(&self.prefix);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -141,6 +138,6 @@ mod tests {
         }
         assert_eq!(watches[3].changed().now_or_never(), Some(ChangedTopics::Any));
         drop(watches);
-        assert!(lock(&watchers.0).by_prefix.is_empty());
+        assert!(watchers.0.lock().by_prefix.is_empty());
     }
 }

@@ -8,13 +8,14 @@
 use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, HashMap};
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use consensus::GroupId;
 use erased::SpawnErased as _;
 use messaging::ids::Name;
+use mutex::Mutex;
 
 use super::Exchanges;
 use super::direct::Position;
@@ -68,13 +69,9 @@ impl Batchers {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn pending(&self) -> MutexGuard<'_, HashMap<BatcherKey, VecDeque<PendingCopy>>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes the next batch. Returns `None`, and removes the batcher, if it has no more messages.
     fn next_batch(&self, key: &BatcherKey) -> Option<Vec<PendingCopy>> {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         let copies = pending.get_mut(key)?;
         if copies.is_empty() {
             pending.remove(key);
@@ -95,7 +92,7 @@ impl Batchers {
 impl Exchanges {
     /// Adds a copy to the batcher of its destination, and starts that batcher if it is idle.
     pub(super) fn enqueue(self: &Arc<Self>, key: BatcherKey, copy: PendingCopy) {
-        let key = match self.batchers.pending().entry(key) {
+        let key = match self.batchers.pending.lock().entry(key) {
             Entry::Occupied(mut entry) => return entry.get_mut().push_back(copy),
             Entry::Vacant(entry) => entry.insert_entry(VecDeque::from([copy])).key().clone(),
         };

@@ -11,13 +11,14 @@
 //! depend on the catalog's quorum.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use consensus::NodeId;
 use erased::{SpawnErased as _, join_all};
 use messaging::catalog::{CATALOG, Catalog};
+use mutex::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Directory;
@@ -65,10 +66,6 @@ struct Shared {
     failures: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Freshness {
     pub(super) fn new(router: &Arc<Router>) -> Self {
         Self(Arc::new(Shared {
@@ -87,7 +84,7 @@ impl Freshness {
     /// Returns true if a directory that is read after this call may be used for routing. Renews the
     /// lease in the background in its second half, so that steady traffic never waits.
     pub(super) fn has_lease(&self) -> bool {
-        let Some(start) = *lock(&self.0.lease_start) else { return false };
+        let Some(start) = *self.0.lease_start.lock() else { return false };
         let age = self.node().clock.now().saturating_duration_since(start);
         if age >= LEASE {
             return false;
@@ -126,7 +123,7 @@ impl Freshness {
     }
 
     fn extend_lease(&self, start: Instant) {
-        let mut lease_start = lock(&self.0.lease_start);
+        let mut lease_start = self.0.lease_start.lock();
         *lease_start = (*lease_start).max(Some(start));
     }
 
@@ -136,7 +133,7 @@ impl Freshness {
         if self.0.spread_revision.load(Ordering::Acquire) >= revision {
             return Ok(());
         }
-        lock(&self.0.failures).retain(|broker, _| catalog.brokers().contains_key(broker));
+        self.0.failures.lock().retain(|broker, _| catalog.brokers().contains_key(broker));
         let mut confirmations = Vec::new();
         for (broker, entry) in catalog.brokers() {
             if entry.up && *broker != self.node().id() {
@@ -152,7 +149,7 @@ impl Freshness {
 
     async fn await_broker(&self, broker: NodeId, revision: u64) {
         let clock = &self.node().clock;
-        let failed_at = lock(&self.0.failures).get(&broker).copied();
+        let failed_at = self.0.failures.lock().get(&broker).copied();
         let has_failed =
             failed_at.is_some_and(|failed_at| clock.now() - failed_at < FAILURE_MEMORY);
         let confirm = async {
@@ -169,9 +166,9 @@ impl Freshness {
             true
         };
         if tokio::time::timeout(LEASE, confirm).await == Ok(true) {
-            lock(&self.0.failures).remove(&broker);
+            self.0.failures.lock().remove(&broker);
         } else {
-            lock(&self.0.failures).insert(broker, clock.now());
+            self.0.failures.lock().insert(broker, clock.now());
         }
     }
 }

@@ -4,13 +4,14 @@
 //! first, it enters the publisher's backlog, and so do the messages after it. A task takes the whole
 //! backlog at a time, so that many unroutable messages share one barrier.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use messaging::frame::{Envelope, Record};
 use messaging::ids::Name;
 use messaging::routing::Destination;
+use mutex::Mutex;
 
 use super::batcher::{BatcherKey, PendingCopy};
 use super::ticket::{Confirmation, Outcome, Tally, Ticket};
@@ -57,7 +58,7 @@ impl Publisher {
     pub fn publish(&self, route: Route, job: NewJob) -> Confirmation {
         let shared = &self.0;
         let (ticket, confirmation) = shared.accept(route, job);
-        let mut backlog = shared.backlog();
+        let mut backlog = shared.backlog.lock();
         if let Some(backlog) = backlog.as_mut() {
             backlog.push(ticket);
             return confirmation;
@@ -91,10 +92,6 @@ impl Publisher {
 }
 
 impl Shared {
-    fn backlog(&self) -> MutexGuard<'_, Option<Vec<Ticket>>> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn accept(&self, route: Route, mut job: NewJob) -> (Ticket, Confirmation) {
         let key = route.keys.first().map_or("", String::as_str);
         let mut span = match &route.via {
@@ -152,7 +149,7 @@ impl Shared {
 
     /// Returns `None`, and lets later messages bypass the backlog, if it is empty.
     fn take_backlog(&self) -> Option<Vec<Ticket>> {
-        let mut backlog = self.backlog();
+        let mut backlog = self.backlog.lock();
         let tickets = backlog.take().filter(|tickets| !tickets.is_empty())?;
         *backlog = Some(Vec::new());
         Some(tickets)

@@ -1,7 +1,7 @@
 //! A published message in flight, and the outcome that its copies add up to.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -10,6 +10,7 @@ use chassis::operation_span::OperationSpan;
 use messaging::frame::Record;
 use messaging::ids::Name;
 use messaging::queue::Outgoing;
+use mutex::Mutex;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -156,17 +157,17 @@ impl Tally {
 
     pub(super) fn set_position(&self, position: Position) {
         if self.on_outcome.is_some() {
-            self.state.lock().unwrap_or_else(PoisonError::into_inner).position = Some(position);
+            self.state.lock().position = Some(position);
         }
     }
 
     /// Sets the number of copies, before any of them is stored.
     pub(super) fn expect(&mut self, copies: usize) {
-        self.state.get_mut().unwrap_or_else(PoisonError::into_inner).missing = copies;
+        self.state.get_mut().missing = copies;
     }
 
     pub(super) fn record(&self, outcome: &Outcome) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.missing -= 1;
         if outcome.severity() > state.outcome.severity() {
             state.outcome = outcome.clone();
@@ -176,7 +177,7 @@ impl Tally {
 
 impl Drop for Tally {
     fn drop(&mut self) {
-        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.get_mut();
         // A task that is cancelled at shutdown records nothing.
         let outcome = if state.missing == 0 { state.outcome.clone() } else { Outcome::Unknown };
         if let Some(span) = self.span.take() {

@@ -15,7 +15,7 @@ mod publish_key;
 mod reuse_check;
 mod target;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use erased::boxed;
@@ -23,6 +23,7 @@ use futures_util::future::BoxFuture;
 use messaging::catalog::Catalog;
 use messaging::ids::RequestId;
 use messaging::request_results::RequestResults;
+use mutex::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
@@ -157,7 +158,7 @@ impl Idempotency {
             "a broker runs an older release".to_owned()
         };
         tracing::warn!(reason, "only this broker remembers the response for an Idempotency-Key");
-        self.unreplicated().insert(request.response_id(), &encoded, self.node.now_ms());
+        self.unreplicated.lock().insert(request.response_id(), &encoded, self.node.now_ms());
         Ok(response)
     }
 
@@ -199,7 +200,7 @@ impl Idempotency {
             };
             let mut lookup = self.node.catalog.query(query).await.map_err(in_catalog)?;
             if lookup.stored.is_none() {
-                lookup.stored = self.unreplicated().get(id, now).cloned();
+                lookup.stored = self.unreplicated.lock().get(id, now).cloned();
             }
             Ok(lookup)
         })
@@ -226,10 +227,6 @@ impl Idempotency {
             let stored = self.node.catalog.local(read).await.map_err(in_catalog)?;
             Ok(stored.unwrap_or_else(|| Bytes::copy_from_slice(value)))
         })
-    }
-
-    fn unreplicated(&self) -> MutexGuard<'_, RequestResults> {
-        self.unreplicated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,14 +1,15 @@
 //! The state that all live publishers and subscribers of a broker share.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use chassis::Context;
 use chassis::budget::{Budget, Charge};
 use consensus::NodeId;
 use erased::SpawnErased as _;
 use messaging::live::InboxRule;
+use mutex::{RwLock, RwLockReadGuard};
 use telemetry::metrics::Registry;
 
 use super::LiveSettings;
@@ -131,24 +132,24 @@ impl Hub {
     }
 
     pub(super) fn table(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 
     /// Returns the guard that a publisher holds from the lookup of a route with a queue group until
     /// the message is queued.
     pub(super) fn begin_group_publish(&self) -> RwLockReadGuard<'_, ()> {
-        self.group_publishes.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.group_publishes.0.read()
     }
 
     /// Waits for the publishers that may still draw a member that the table no longer has. Each of them
     /// only has to copy one message.
     pub(super) fn wait_for_group_publishes(&self) {
-        drop(self.group_publishes.0.write().unwrap_or_else(PoisonError::into_inner));
+        drop(self.group_publishes.0.write());
     }
 
     /// Changes the table, and invalidates the routes that the change affects.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
         let result = change(&mut table);
         // An unconditional store would take the cache line from every publisher.
         if table.generation() != self.generation() {

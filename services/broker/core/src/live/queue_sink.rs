@@ -1,10 +1,11 @@
 //! A subscription with a bounded queue of owned messages, for asynchronous consumers such as REST.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use chassis::budget::Charge;
 use futures_util::future::BoxFuture;
+use mutex::Mutex;
 use tokio::sync::Notify;
 
 use super::{
@@ -67,7 +68,7 @@ impl QueueSubscription {
             if let Some(message) = self.try_recv() {
                 return Ok(message);
             }
-            if self.sink.lock().is_closed {
+            if self.sink.queue.lock().is_closed {
                 return Err(SlowSubscriber);
             }
             self.sink.filled.notified().await;
@@ -76,7 +77,7 @@ impl QueueSubscription {
 
     /// Returns the next message if one is queued.
     pub fn try_recv(&mut self) -> Option<OwnedMessage> {
-        let mut queue = self.sink.lock();
+        let mut queue = self.sink.queue.lock();
         let message = queue.messages.pop_front()?;
         let was_congested = queue.bytes > HIGH_WATER_BYTES / 2;
         let bytes = queue.bytes - queued_bytes(&message.borrow());
@@ -105,7 +106,7 @@ impl QueueSubscription {
 impl Drop for QueueSubscription {
     fn drop(&mut self) {
         // A publisher's cached route may keep the sink alive.
-        self.sink.lock().close();
+        self.sink.queue.lock().close();
         self.sink.drained.notify_waiters();
     }
 }
@@ -131,15 +132,9 @@ impl Queue {
     }
 }
 
-impl QueueSink {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Sink for QueueSink {
     fn deliver(&self, message: &Message<'_>) -> Delivery {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if queue.is_closed {
             return Delivery::Dropped;
         }
@@ -163,7 +158,7 @@ impl Sink for QueueSink {
     fn drained(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let drained = self.drained.notified();
-            let is_congested = self.lock().bytes > HIGH_WATER_BYTES;
+            let is_congested = self.queue.lock().bytes > HIGH_WATER_BYTES;
             if is_congested {
                 drained.await;
             }

@@ -5,11 +5,12 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mutex::Mutex;
 
 use super::Hub;
 
@@ -48,7 +49,7 @@ impl Generations {
 impl ReplyGrants {
     pub(super) fn insert(&self, subject: &[u8]) {
         let hash = self.hasher.hash_one(subject);
-        let mut generations = lock(&self.generations);
+        let mut generations = self.generations.lock();
         if generations.current.len() >= GENERATION_SIZE {
             generations.rotate();
         }
@@ -57,14 +58,14 @@ impl ReplyGrants {
 
     pub(super) fn contains(&self, subject: &[u8]) -> bool {
         let hash = self.hasher.hash_one(subject);
-        let generations = lock(&self.generations);
+        let generations = self.generations.lock();
         generations.current.contains(&hash) || generations.previous.contains(&hash)
     }
 }
 
 impl GrantsByToken {
     pub(super) fn of(&self, token: &str) -> Arc<ReplyGrants> {
-        lock(&self.0).entry(token.to_owned()).or_default().clone()
+        self.0.lock().entry(token.to_owned()).or_default().clone()
     }
 
     /// Drops old grants, and the tokens without grants and clients. It never returns.
@@ -76,8 +77,8 @@ impl GrantsByToken {
     }
 
     fn rotate(&self) {
-        lock(&self.0).retain(|_, grants| {
-            let mut generations = lock(&grants.generations);
+        self.0.lock().retain(|_, grants| {
+            let mut generations = grants.generations.lock();
             generations.rotate();
             !generations.previous.is_empty() || Arc::strong_count(grants) > 1
         });
@@ -87,7 +88,7 @@ impl GrantsByToken {
 impl Hub {
     /// Answers another broker's [query](super::Link::has_reply_grant).
     pub(super) fn has_reply_grant(&self, token: &str, subject: &[u8]) -> bool {
-        let grants = lock(&self.reply_grants.0).get(token).cloned();
+        let grants = self.reply_grants.0.lock().get(token).cloned();
         grants.is_some_and(|grants| grants.contains(subject))
     }
 
@@ -109,10 +110,6 @@ impl Hub {
         };
         tokio::time::timeout(QUERY_TIMEOUT, any_grant).await.unwrap_or(false)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -143,6 +140,6 @@ mod tests {
         tokens.rotate();
         assert!(tokens.of("worker").contains(b"reply"));
         tokens.rotate();
-        assert_eq!(lock(&tokens.0).keys().collect::<Vec<_>>(), ["connected"]);
+        assert_eq!(tokens.0.lock().keys().collect::<Vec<_>>(), ["connected"]);
     }
 }

@@ -1,7 +1,7 @@
 //! The client side of the peer RPC, and the table of known brokers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use client::{Outcome, TlsConfig, Url};
 use consensus::{GroupId, NodeId};
 use futures_util::future::BoxFuture;
 use http::Method;
+use mutex::Mutex;
 use resilience::retry::Repeat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -86,7 +87,7 @@ impl Peers {
 
     /// Adds a broker, or updates its name and peer URL.
     pub(crate) fn insert(&self, node: NodeId, name: &str, url: &str) {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.lock();
         if peers.get(&node).is_some_and(|peer| peer.url == url && &*peer.name == name) {
             return;
         }
@@ -107,7 +108,7 @@ impl Peers {
 
     /// Removes a broker that has left the cluster.
     pub(crate) fn remove(&self, node: NodeId) {
-        let removed = self.peers.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        let removed = self.peers.lock().remove(&node);
         if let Some(removed) = removed {
             removed.probe.retire();
         }
@@ -115,7 +116,7 @@ impl Peers {
 
     /// Returns true if the broker failed its last liveness probe.
     pub(crate) fn is_unresponsive(&self, node: NodeId) -> bool {
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.lock();
         peers.get(&node).is_some_and(|peer| peer.probe.is_unresponsive())
     }
 
@@ -135,20 +136,20 @@ impl Peers {
 
     /// Returns the address that a broker last reported for its Kafka listener of this name.
     pub(crate) fn kafka_listener(&self, node: NodeId, name: &str) -> Option<KafkaAddress> {
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.lock();
         peers.get(&node)?.probe.kafka_listeners().get(name).cloned()
     }
 
     /// Returns the name and probe of every other broker.
     pub(super) fn probes(&self, me: NodeId) -> Vec<(Arc<str>, Arc<PeerProbe>)> {
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.lock();
         let others = peers.iter().filter(|(node, _)| **node != me);
         others.map(|(_, peer)| (peer.name.clone(), peer.probe.clone())).collect()
     }
 
     /// Returns the IDs of all known brokers, which may include this one.
     pub(super) fn nodes(&self) -> Vec<NodeId> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.peers.lock().keys().copied().collect()
     }
 
     pub(crate) fn name(&self, node: NodeId) -> Option<Arc<str>> {
@@ -156,7 +157,7 @@ impl Peers {
     }
 
     fn get(&self, node: NodeId) -> Option<Peer> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.peers.lock().get(&node).cloned()
     }
 
     /// Reorders brokers so that those that failed their last liveness probe come last.

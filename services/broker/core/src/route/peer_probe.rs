@@ -5,14 +5,15 @@
 //! connection. If a peer does not respond within an election timeout, it counts as unresponsive,
 //! and its long polls move to another replica. One small request serves all waiters.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::http::Client;
 use client::{TlsConfig, Url};
 use erased::join_all;
 use http::Method;
+use mutex::{Mutex, MutexGuard};
 use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
 use telemetry::trace::WithContext as _;
@@ -92,7 +93,7 @@ impl PeerProbe {
     }
 
     pub(super) fn kafka_listeners(&self) -> MutexGuard<'_, NamedKafkaAddresses> {
-        self.kafka_listeners.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kafka_listeners.lock()
     }
 
     pub(super) fn is_unresponsive(&self) -> bool {
@@ -101,11 +102,7 @@ impl PeerProbe {
 
     /// Returns the peer's wall clock at the start of this process, if the peer is reachable.
     fn start_ms(&self) -> Option<i64> {
-        self.clocks().as_ref().map(|clocks| clocks.wall)
-    }
-
-    fn clocks(&self) -> MutexGuard<'_, Option<Clocks>> {
-        self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clocks.lock().as_ref().map(|clocks| clocks.wall)
     }
 
     /// Returns true if the peer needs frequent probes: a request waits for it, or its state is
@@ -139,9 +136,9 @@ impl PeerProbe {
                 let at_start = |ms: u64| time.start_of(ms.saturating_add(round_trip_ms / 2));
                 let wall = at_start(unix_ms);
                 let cluster = cluster_ms.map(at_start);
-                *self.clocks() = Some(Clocks { wall, cluster, is_new });
+                *self.clocks.lock() = Some(Clocks { wall, cluster, is_new });
             }
-            _ if !responded => *self.clocks() = None,
+            _ if !responded => *self.clocks.lock() = None,
             _ => (),
         }
     }
@@ -162,7 +159,8 @@ pub(crate) async fn run(router: Arc<Router>) {
             let due = probes.iter().filter(|(_, probe)| is_full_round || probe.is_watched());
             let requests = due.map(|(_, probe)| probe.send(&router.node.time, timeout));
             join_all(requests).await;
-            let others: Vec<_> = probes.iter().filter_map(|(_, probe)| *probe.clocks()).collect();
+            let others: Vec<_> =
+                probes.iter().filter_map(|(_, probe)| *probe.clocks.lock()).collect();
             router.node.time.synchronize(&others);
             tokio::time::sleep(timeout / 2).await;
         }

@@ -13,12 +13,13 @@ mod owner;
 mod sweeper;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use consensus::GroupId;
 use futures_util::future::BoxFuture;
 use messaging::ids::Name;
+use mutex::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -95,7 +96,7 @@ impl Sessions {
     }
 
     fn table(&self) -> MutexGuard<'_, BTreeMap<SessionId, OpenSession>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

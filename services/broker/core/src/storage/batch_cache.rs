@@ -2,14 +2,15 @@
 //!
 //! Without the cache, a subscription that pulls one message at a time would decompress a whole batch
 //! for each. Committed entries never change, so the cache needs no invalidation. All replicas of a
-//! process share it, which bounds its memory regardless of their number.
+//! process share it, which bounds its memory regardless of their number. Each start of a replica gets
+//! a new [`ReplicaKey`], so neither another node of the process nor a restarted one finds its batches.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use consensus::Index;
+use mutex::Mutex;
 
 /// Maximum number of batches. It is small because the search is linear.
 const MAX_BATCHES: usize = 256;
@@ -75,13 +76,12 @@ pub(crate) fn get_or_insert<E>(
     key: BatchKey,
     decompress: impl FnOnce() -> Result<Vec<u8>, E>,
 ) -> Result<Bytes, E> {
-    let lock = || SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(records) = lock().get(key) {
+    if let Some(records) = SHARED.lock().get(key) {
         return Ok(records);
     }
     // The limit counts lengths, so the buffer must have no spare capacity.
     let records = Bytes::from(decompress()?.into_boxed_slice());
-    lock().insert(key, records.clone());
+    SHARED.lock().insert(key, records.clone());
     Ok(records)
 }
 

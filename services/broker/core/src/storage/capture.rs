@@ -1,7 +1,7 @@
 //! Captures the state of a running replica, and keeps log compaction away from its entries.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use consensus::Index;
 use messaging::export::Export;
@@ -10,6 +10,7 @@ use messaging::frame::{self, Command};
 use messaging::partition::{Partition, PartitionCommand, PartitionDraft};
 use messaging::queue::{QueueCommand, QueueDraft, QueueReply};
 use messaging::stream::StreamCommand;
+use mutex::Mutex;
 use raft_node::Entry;
 use tokio::sync::watch;
 
@@ -56,10 +57,6 @@ impl Capture {
             *delayed.borrow()
         }
     }
-
-    fn stage(&self) -> MutexGuard<'_, Stage> {
-        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The captures of one state machine. They are not replicated.
@@ -83,7 +80,7 @@ impl Captures {
     pub(crate) fn observe(&mut self, entry: &Entry, reply: &QueueReply) {
         self.0.retain(|capture| {
             let Some(capture) = capture.upgrade() else { return false };
-            if let Stage::Open(Draft::Queue(draft)) = &mut *capture.stage() {
+            if let Stage::Open(Draft::Queue(draft)) = &mut *capture.stage.lock() {
                 draft.observe(entry.index, &entry.payload, reply);
             }
             true
@@ -96,7 +93,7 @@ impl Captures {
             return;
         }
         for capture in self.0.iter().filter_map(Weak::upgrade) {
-            if let Stage::Open(Draft::Partition(draft)) = &mut *capture.stage() {
+            if let Stage::Open(Draft::Partition(draft)) = &mut *capture.stage.lock() {
                 draft.observe(partition);
             }
         }
@@ -105,7 +102,7 @@ impl Captures {
     /// Invalidates the open captures, because the state machine skips entries.
     pub(crate) fn interrupt(&self) {
         for capture in self.0.iter().filter_map(Weak::upgrade) {
-            let mut stage = capture.stage();
+            let mut stage = capture.stage.lock();
             if matches!(*stage, Stage::Open(_)) {
                 *stage = Stage::Detached;
             }
@@ -123,7 +120,7 @@ impl Captures {
     pub(crate) fn pin(&self, mut ranges: Vec<RangeInclusive<Index>>) -> Vec<RangeInclusive<Index>> {
         let own = ranges.len();
         for capture in self.0.iter().filter_map(Weak::upgrade) {
-            match &*capture.stage() {
+            match &*capture.stage.lock() {
                 Stage::Open(Draft::Queue(draft)) => ranges.extend_from_slice(draft.entries()),
                 Stage::Open(Draft::Partition(draft)) => ranges.extend(draft.entries()),
                 Stage::Sealed(entries) => ranges.extend_from_slice(entries),
@@ -175,7 +172,7 @@ pub(crate) trait Capturable: HostedMachine {
         if !is_own {
             return None;
         }
-        let mut stage = capture.stage();
+        let mut stage = capture.stage.lock();
         let Stage::Open(draft) = std::mem::take(&mut *stage) else { return None };
         let export = self.export(draft)?;
         *stage = Stage::Sealed(export.entries().to_vec());

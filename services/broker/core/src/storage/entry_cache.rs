@@ -5,9 +5,9 @@
 //! entries never change and group ids are never reused, so the cache needs no invalidation.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 use consensus::{GroupId, Index};
+use mutex::Mutex;
 use raft_node::Entry;
 
 /// Maximum number of entries. It is small because the search is linear.
@@ -29,7 +29,7 @@ struct CachedEntries {
 
 impl EntryCache {
     pub(crate) fn get(&self, group: GroupId, index: Index) -> Option<Entry> {
-        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = self.cached.lock();
         let is_match = |(entry_group, entry): &&(GroupId, Entry)| {
             (*entry_group, entry.index) == (group, index)
         };
@@ -43,7 +43,7 @@ impl EntryCache {
         if len > MAX_BYTES / 4 || self.get(group, entry.index).is_some() {
             return;
         }
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         cached.bytes += len;
         cached.entries.push_back((group, entry.clone()));
         while cached.entries.len() > MAX_ENTRIES || cached.bytes > MAX_BYTES {

@@ -17,7 +17,7 @@ mod gauges;
 mod usage;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api::broker::{ALL_NAMES, StorageLimitView};
 use erased::boxed;
@@ -25,6 +25,7 @@ use futures_util::{StreamExt as _, stream};
 use messaging::catalog::{Changed, StorageLimitCommand};
 use messaging::frame::Records;
 use messaging::ids::Name;
+use mutex::{Mutex, MutexGuard};
 use telemetry::metrics::{Counter, Family, Registry};
 
 use crate::directory::{INTERNAL_QUEUES, TopicHandle, is_coordinator_topic};
@@ -61,7 +62,7 @@ struct Meter {
 
 impl Meter {
     fn account(&self) -> MutexGuard<'_, Account> {
-        self.account.lock().unwrap_or_else(PoisonError::into_inner)
+        self.account.lock()
     }
 }
 
@@ -229,7 +230,7 @@ impl StorageLimiter {
     }
 
     fn meter(&self, prefix: &str) -> Arc<Meter> {
-        let mut meters = self.meters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut meters = self.meters.lock();
         if let Some(meter) = meters.get(prefix) {
             return meter.clone();
         }

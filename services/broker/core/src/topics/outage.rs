@@ -4,10 +4,11 @@
 //! then probes it until it serves a linearizable read. A request that spans partitions waits for it
 //! only during a [`Grace`] period, which counts from the start of the outage.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use erased::SpawnErased as _;
+use mutex::MutexGuard;
 use tokio::time::{Instant, sleep};
 
 use super::read::Locate;
@@ -35,7 +36,7 @@ pub(crate) enum Grace {
 }
 
 fn down_since(partition: &PartitionHandle) -> MutexGuard<'_, Option<Instant>> {
-    partition.down_since.lock().unwrap_or_else(PoisonError::into_inner)
+    partition.down_since.lock()
 }
 
 /// Waits until the partition is not marked down.

@@ -2,11 +2,11 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use chassis::config::{Correlation, MessagingSettings};
 use messaging::ack::AckId;
 use messaging::frame::Envelope;
+use mutex::{Mutex, MutexGuard};
 use telemetry::trace;
 
 use super::Hop;
@@ -105,7 +105,7 @@ impl MessageTracer {
     }
 
     fn deliveries(&self) -> MutexGuard<'_, RecentDeliveries> {
-        self.deliveries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.deliveries.lock()
     }
 }
 

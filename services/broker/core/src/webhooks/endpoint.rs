@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use client::Url;
 use messaging::ids::SubscriptionId;
+use mutex::{Mutex, MutexGuard};
 use resilience::breaker::{self, BreakerHandle, Guard};
 use tokio::sync::Notify;
 
@@ -63,13 +64,13 @@ impl Webhook {
 
     /// Admits no request before `until`.
     pub(super) fn delay_until(&self, until: Instant) {
-        let mut delayed_until = self.delayed_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut delayed_until = self.delayed_until.lock();
         *delayed_until = (*delayed_until).max(Some(until));
     }
 
     /// The rest of the delay that the endpoint requested.
     pub(super) fn requested_delay(&self, now: Instant) -> Option<Duration> {
-        let until = (*self.delayed_until.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let until = (*self.delayed_until.lock())?;
         (until > now).then(|| until - now)
     }
 
@@ -90,7 +91,7 @@ impl Webhook {
     }
 
     pub(super) fn attribution(&self) -> MutexGuard<'_, Attribution> {
-        self.attribution.lock().unwrap_or_else(PoisonError::into_inner)
+        self.attribution.lock()
     }
 }
 
@@ -106,7 +107,7 @@ impl Endpoints {
     /// Returns the state of a subscription's webhook. A changed URL starts with new state.
     pub(super) fn webhook(&self, id: SubscriptionId, url: &Url) -> Arc<Webhook> {
         let host = self.host(url);
-        let mut webhooks = self.webhooks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut webhooks = self.webhooks.lock();
         webhooks.retain(|_, webhook| webhook.strong_count() > 0);
         let existing = webhooks.get(&id).and_then(Weak::upgrade);
         if let Some(existing) = existing.filter(|existing| existing.url == *url) {
@@ -126,7 +127,7 @@ impl Endpoints {
 
     /// The webhook of a subscription, if this broker is pushing to it.
     pub(super) fn find(&self, id: SubscriptionId) -> Option<Arc<Webhook>> {
-        self.webhooks.lock().unwrap_or_else(PoisonError::into_inner).get(&id)?.upgrade()
+        self.webhooks.lock().get(&id)?.upgrade()
     }
 
     /// The failure of a webhook, if it is failing, and the time until it admits a request.
@@ -155,7 +156,7 @@ impl Endpoints {
 }
 
 fn shared<K: Ord, T>(map: &Mutex<BTreeMap<K, Weak<T>>>, key: K, new: impl FnOnce() -> T) -> Arc<T> {
-    let mut map = map.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut map = map.lock();
     map.retain(|_, value| value.strong_count() > 0);
     if let Some(existing) = map.get(&key).and_then(Weak::upgrade) {
         return existing;

@@ -2,9 +2,10 @@
 //!
 //! The state is local to the broker that sends the requests. A new leader starts with none.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use messaging::ids::{Millis, SubscriptionId};
+use mutex::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Endpoints;
@@ -62,13 +63,13 @@ pub(super) enum HealthChange {
 impl Health {
     /// Records a success.
     pub(super) fn succeeded(&self) -> Option<HealthChange> {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let state = self.0.lock().take()?;
         state.is_long.then_some(HealthChange::Recovered(state.failing.since_ms))
     }
 
     /// Records a failure. Also returns the start time of the streak.
     pub(super) fn failed(&self, now: Millis, reason: &str) -> (Millis, Option<HealthChange>) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let reason = reason[..reason.floor_char_boundary(MAX_REASON)].to_owned();
         let since_ms = state.as_ref().map_or(now, |state| state.failing.since_ms);
         let was_long = state.as_ref().is_some_and(|state| state.is_long);
@@ -80,17 +81,17 @@ impl Health {
 
     /// Returns true if every request has failed for at least a minute.
     pub(super) fn is_long(&self) -> bool {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.lock();
         state.as_ref().is_some_and(|state| state.is_long)
     }
 
     /// Clears the streak, so that a resumed webhook starts without failures.
     pub(super) fn forget(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.lock() = None;
     }
 
     pub(super) fn failing(&self) -> Option<FailureStreak> {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.lock();
         state.as_ref().map(|state| state.failing.clone())
     }
 }

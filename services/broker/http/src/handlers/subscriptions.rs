@@ -1,6 +1,6 @@
 //! The routes for subscription administration and seek.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api::broker::latest::{SubscriptionList, SubscriptionStats, SubscriptionView};
 use api::broker::{
@@ -27,6 +27,7 @@ use http::StatusCode;
 use messaging::catalog::{Catalog, CatalogCommand, NewPush, Secret, SubscriptionEntry};
 use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
+use mutex::Mutex;
 use serde::Serialize;
 
 use super::authz::may_send_to;
@@ -280,7 +281,7 @@ impl<'a> SubscriptionResource<'a> {
 
     /// Returns the command that stores `new`.
     pub(super) fn command(&self, new: NewSettings) -> CatalogCommand {
-        *self.generated.lock().unwrap_or_else(PoisonError::into_inner) = new.generated_secret();
+        *self.generated.lock() = new.generated_secret();
         new.into_command(self.topic.clone(), self.name.clone())
     }
 }
@@ -306,7 +307,7 @@ impl Resource for SubscriptionResource<'_> {
             let mut response = SubscriptionResponse::new(broker, view);
             // The tag does not cover the secret, which no later response has.
             let tag = response.tag();
-            if let Some(secret) = &*self.generated.lock().unwrap_or_else(PoisonError::into_inner) {
+            if let Some(secret) = &*self.generated.lock() {
                 webhooks::reveal_secret(
                     &mut response.view,
                     &*topic.subscription(self.name)?,

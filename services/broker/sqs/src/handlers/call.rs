@@ -1,7 +1,7 @@
 //! The context of an SQS request: authorization, body parsing and queue lookup.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::auth::Role;
@@ -20,6 +20,7 @@ use chassis::problem::Problem;
 use http::{HeaderMap, header};
 use messaging::catalog::CatalogRejection;
 use messaging::ids::{Millis, Name};
+use mutex::Mutex;
 use serde::de::DeserializeOwned;
 
 use super::metrics::Metrics;
@@ -75,7 +76,7 @@ impl Call {
     /// Runs `access` with the locked cache of receive attempts.
     pub(super) fn attempts<R>(&self, access: impl FnOnce(&mut Attempts, Millis) -> R) -> R {
         let now = self.broker.node.now_ms();
-        access(&mut self.shared.attempts.lock().unwrap_or_else(PoisonError::into_inner), now)
+        access(&mut self.shared.attempts.lock(), now)
     }
 
     /// Looks up and authorizes the queue of a `QueueUrl`.

@@ -15,7 +15,7 @@ mod settle;
 mod tags;
 mod trace;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use api::auth::Role;
 use axum::extract::{FromRequest as _, Request, State};
@@ -33,6 +33,7 @@ use chassis::extract::Body;
 use chassis::problem::Problem;
 use chassis::routing::any;
 use http::{Method, header};
+use mutex::Mutex;
 use serde_json::Value;
 use telemetry::metrics::Registry;
 use tokio::time::Instant;

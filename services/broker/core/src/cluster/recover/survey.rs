@@ -1,13 +1,13 @@
 //! Inspects the replicas of groups on the brokers that host them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use consensus::{GroupId, NodeId};
 use erased::join_all;
 use futures_util::{StreamExt as _, stream};
 use messaging::catalog::{Catalog, Placement};
+use mutex::Mutex;
 use tokio::time::Instant;
 
 use super::diagnosis::{Diagnosis, Health, ReplicaFinding, diagnose};
@@ -40,7 +40,7 @@ impl<'a> Survey<'a> {
 
     /// Returns the brokers that are neither lost nor known to be unresponsive.
     pub(super) fn brokers(&self) -> BTreeSet<NodeId> {
-        let unresponsive = self.unresponsive();
+        let unresponsive = self.unresponsive.lock();
         self.brokers.iter().copied().filter(|node| !unresponsive.contains_key(node)).collect()
     }
 
@@ -72,7 +72,7 @@ impl<'a> Survey<'a> {
         if !self.brokers.contains(&node) {
             return Health::Lost;
         }
-        if let Some(cause) = self.unresponsive().get(&node) {
+        if let Some(cause) = self.unresponsive.lock().get(&node) {
             return Health::Unavailable((*cause).to_owned());
         }
         let inspection = call(self.admin, node, group, RecoverReplica::Inspect, self.retry_until);
@@ -91,12 +91,8 @@ impl<'a> Survey<'a> {
             Ok(Err(error)) => return Health::Unavailable(error.to_string()),
             Err(_) => "the broker does not respond",
         };
-        self.unresponsive().insert(node, cause);
+        self.unresponsive.lock().insert(node, cause);
         Health::Unavailable(cause.to_owned())
-    }
-
-    fn unresponsive(&self) -> MutexGuard<'_, BTreeMap<NodeId, &'static str>> {
-        self.unresponsive.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

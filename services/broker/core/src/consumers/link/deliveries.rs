@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{Backoff, Link, LinkLease};
 use crate::consumers::mailbox::GetRequest;
 use crate::consumers::ops::{LeasedJob, PollReply};
-use crate::consumers::{AckMode, ConsumerId, Fetched, lock};
+use crate::consumers::{AckMode, ConsumerId, Fetched};
 use crate::error::MessageError;
 use crate::trace::{self, Destination};
 
@@ -38,7 +38,7 @@ impl Link {
         }
         if jobs.is_empty() {
             for (id, consumer) in &self.consumers {
-                lock(&consumer.subscription.buffer).note_idle(*id);
+                consumer.subscription.buffer.lock().note_idle(*id);
             }
             return;
         }
@@ -64,7 +64,7 @@ impl Link {
         };
         let buffer = consumer.subscription.buffer.clone();
         let timeout = timeout(consumer.subscription.ack);
-        let mut locked = lock(&buffer);
+        let mut locked = buffer.lock();
         let mut accepted = 0;
         for leased in batch {
             let ack_id = leased.job.ack_id;
@@ -88,12 +88,12 @@ impl Link {
         let ack_id = leased.job.ack_id;
         self.trace_delivery(std::slice::from_ref(&leased));
         self.lose(ack_id.message);
-        let Some(delivery) = lock(&buffer).hold(&self.mailbox, leased) else {
+        let Some(delivery) = buffer.lock().hold(&self.mailbox, leased) else {
             return self.changes.settle(ack_id, Settlement::Undelivered);
         };
         let lease = delivery.lease;
         if reply.send(Some(Fetched { delivery, ready })).is_err() {
-            lock(&buffer).settle(lease, Settlement::Undelivered);
+            buffer.lock().settle(lease, Settlement::Undelivered);
         }
         self.insert(LinkLease { ack_id, consumer: None, buffer, lease, timeout: timeout(ack) });
     }
@@ -114,7 +114,7 @@ impl Link {
     fn lose(&mut self, message: u64) {
         if let Some(lease) = self.leases.remove(&message) {
             self.free_credit(lease.consumer);
-            lock(&lease.buffer).lose(lease.lease);
+            lease.buffer.lock().lose(lease.lease);
         }
     }
 
@@ -126,7 +126,7 @@ impl Link {
         }
         for lease in self.leases.values_mut() {
             if lease.timeout.take_if(|timeout| *timeout <= now).is_some() {
-                lock(&lease.buffer).note_ack_timeout(&self.queue.name);
+                lease.buffer.lock().note_ack_timeout(&self.queue.name);
             }
         }
         let earliest = self.leases.values().filter_map(|lease| lease.timeout).min();

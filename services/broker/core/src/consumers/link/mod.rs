@@ -22,8 +22,8 @@ use tokio::time::Instant;
 use super::buffer::SharedBuffer;
 use super::mailbox::{Command, Mailbox, Subscription};
 use super::ops::{PollLink, PollReply, UpdateReply};
-use super::{ConsumerId, EndReason, Lease, Shared, lock};
 use crate::delivery::span_links;
+use super::{ConsumerId, EndReason, Lease, Shared};
 use crate::directory::QueueHandle;
 use crate::error::MessageError;
 use crate::route::Op;
@@ -134,13 +134,13 @@ impl Link {
             () = stop.cancelled() => (),
             () = deleted.cancelled() => (),
         }
-        lock(&self.shared.links).remove(&self.queue.route.id);
+        self.shared.links.lock().remove(&self.queue.route.id);
         for command in self.mailbox.close() {
             self.accept(command);
         }
         if deleted.is_cancelled() {
             for (id, consumer) in &self.consumers {
-                lock(&consumer.subscription.buffer).end_consumer(*id, EndReason::QueueDeleted);
+                consumer.subscription.buffer.lock().end_consumer(*id, EndReason::QueueDeleted);
             }
         }
     }
@@ -295,7 +295,7 @@ impl Link {
         self.detach();
         self.backoff.fail();
         for (id, consumer) in &self.consumers {
-            lock(&consumer.subscription.buffer).note_idle(*id);
+            consumer.subscription.buffer.lock().note_idle(*id);
         }
     }
 

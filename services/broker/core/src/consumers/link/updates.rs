@@ -10,7 +10,7 @@ use telemetry::trace::{WithContext as _, may_record};
 use super::{Link, Request};
 use crate::consumers::mailbox::{Completion, GetRequest};
 use crate::consumers::ops::{UpdateLink, UpdateReply};
-use crate::consumers::{ConsumerId, EndReason, SubscribeError, lock};
+use crate::consumers::{ConsumerId, EndReason, SubscribeError};
 use crate::error::{MessageError, NotFound};
 
 /// The commands that one update carries, and the callers that wait for it.
@@ -153,7 +153,7 @@ impl Link {
         }
         for id in updated.idle.into_iter().map(ConsumerId) {
             if let Some(consumer) = self.consumers.get(&id) {
-                lock(&consumer.subscription.buffer).note_idle(id);
+                consumer.subscription.buffer.lock().note_idle(id);
             }
         }
         let mut gets = sent.gets.into_iter();
@@ -187,7 +187,7 @@ impl Link {
     fn reject_consumer(&mut self, id: ConsumerId, rejection: ConsumerRejection) {
         let Some(consumer) = self.consumers.remove(&id) else { return };
         let Some(reply) = consumer.subscription.reply else {
-            return lock(&consumer.subscription.buffer).end_consumer(id, EndReason::Displaced);
+            return consumer.subscription.buffer.lock().end_consumer(id, EndReason::Displaced);
         };
         let error = match rejection {
             ConsumerRejection::Exclusive => SubscribeError::Exclusive,

@@ -1,9 +1,10 @@
 //! The response to a captured request, in the form of JetStream's publish acknowledgement.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api::problem::Code;
 use messaging::capture::CaptureTarget;
+use mutex::Mutex;
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -61,7 +62,7 @@ impl Acknowledgement {
             Ok(position) => Response::stored(target, position),
             Err(failure) => Response::failed(target, failure),
         };
-        let mut response = self.response.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut response = self.response.lock();
         if response.as_ref().is_none_or(|old| new.severity() > old.severity()) {
             *response = Some(new);
         }
@@ -70,7 +71,7 @@ impl Acknowledgement {
 
 impl Drop for Acknowledgement {
     fn drop(&mut self) {
-        let response = self.response.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let response = self.response.get_mut();
         let Some(response) = response.take() else { return };
         let payload = serde_json::to_vec(&response).expect("the response is valid JSON");
         let message = Message { subject: &self.reply, reply: &[], headers: &[], payload: &payload };

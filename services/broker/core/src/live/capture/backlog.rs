@@ -7,10 +7,11 @@
 //! affect the others.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::GroupId;
+use mutex::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -62,18 +63,14 @@ impl Accounts {
 }
 
 impl Backlog {
-    fn accounts(&self) -> MutexGuard<'_, Accounts> {
-        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn bytes(&self) -> usize {
-        self.accounts().bytes
+        self.accounts.lock().bytes
     }
 
     /// Returns `None` if the message must be dropped.
     pub(super) fn reserve(self: &Arc<Self>, group: GroupId, bytes: usize) -> Option<Reservation> {
         let now = Instant::now();
-        let mut accounts = self.accounts();
+        let mut accounts = self.accounts.lock();
         let is_stalled = accounts.congested(group).is_some_and(|account| now >= account.stalls_at);
         if is_stalled || accounts.bytes + bytes > MAX_PENDING_BYTES {
             return None;
@@ -91,7 +88,8 @@ impl Backlog {
         for group in groups {
             loop {
                 let released = self.released.notified();
-                let stalls_at = self.accounts().congested(group).map(|account| account.stalls_at);
+                let stalls_at =
+                    self.accounts.lock().congested(group).map(|account| account.stalls_at);
                 let until = stalls_at.map(|stalls_at| stalls_at.min(deadline));
                 let Some(until) = until.filter(|until| *until > Instant::now()) else { break };
                 let _ = tokio::time::timeout_at(until, released).await;
@@ -109,7 +107,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut accounts = self.backlog.accounts();
+        let mut accounts = self.backlog.accounts.lock();
         let was_crowded = accounts.bytes > CROWDED_BYTES;
         let was_congested = accounts.congested(self.group).is_some();
         accounts.bytes -= self.bytes;
@@ -151,7 +149,7 @@ mod tests {
         assert_eq!(pause.now_or_never(), Some(()));
         drop(second);
         assert_eq!(backlog.bytes(), 0);
-        assert!(backlog.accounts().groups.is_empty());
+        assert!(backlog.accounts.lock().groups.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,9 +7,10 @@
 //! more, and the link is opened again with the complete interest.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use mutex::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::CallError;
@@ -88,14 +89,10 @@ impl Outbox {
         Self { state: Mutex::default(), queued: Notify::new(), progressed: Notify::new(), metrics }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
         loop {
             let progressed = self.progressed.notified();
-            if condition(&self.lock()) {
+            if condition(&self.state.lock()) {
                 return;
             }
             progressed.await;
@@ -104,7 +101,7 @@ impl Outbox {
 
     /// Queues a control frame, and wakes the writer.
     pub(super) fn send(&self, control: &Control<'_>) {
-        self.lock().push(control);
+        self.state.lock().push(control);
         self.wake();
     }
 
@@ -117,7 +114,7 @@ impl Outbox {
     }
 
     fn send_call(&self, call: &Control<'_>) -> Result<oneshot::Receiver<Vec<u8>>, CallError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_closed {
             return Err(CallError::NoLink);
         }
@@ -134,13 +131,13 @@ impl Outbox {
 
     /// Returns the caller whose reply is next.
     pub(super) fn next_caller(&self) -> Option<oneshot::Sender<Vec<u8>>> {
-        self.lock().calls.pop_front()
+        self.state.lock().calls.pop_front()
     }
 
     /// Returns the count for which a barrier must wait, if any. A peer that has missed a barrier delays
     /// no other until it has caught up.
     pub(super) fn unconfirmed_interest(&self) -> Option<u64> {
-        let state = self.lock();
+        let state = self.state.lock();
         let confirmed = state.confirmed_interest;
         let is_overdue = confirmed < state.overdue_interest;
         (confirmed < state.sent_interest && !is_overdue).then_some(state.sent_interest)
@@ -152,12 +149,12 @@ impl Outbox {
     }
 
     pub(super) fn confirm(&self, count: u64) {
-        self.lock().confirmed_interest = count;
+        self.state.lock().confirmed_interest = count;
         self.progressed.notify_waiters();
     }
 
     pub(super) fn mark_overdue(&self, count: u64) {
-        self.lock().overdue_interest = count;
+        self.state.lock().overdue_interest = count;
     }
 
     /// Waits for frames, and replaces the contents of `batch` with all of them. Returns false once the
@@ -173,7 +170,7 @@ impl Outbox {
     }
 
     fn try_take(&self, batch: &mut Vec<u8>) -> Option<bool> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.frames.is_empty() {
             return state.is_closed.then_some(false);
         }
@@ -190,7 +187,7 @@ impl Outbox {
 
     /// Records that the socket has accepted a part of the batch.
     pub(super) fn wrote(&self, bytes: usize) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.unwritten_bytes -= bytes;
         state.has_written_since_tick = true;
         state.is_stalled = false;
@@ -203,7 +200,7 @@ impl Outbox {
     /// Queues a heartbeat, detects a stalled socket, and frees unused capacity. Both buffers pass
     /// through here, because the heartbeat swaps them.
     pub(super) fn tick(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let has_written = std::mem::take(&mut state.has_written_since_tick);
         state.is_stalled = state.unwritten_bytes > 0 && !has_written;
         self.metrics.buffered_bytes.set_count(state.backlog_bytes() as u64);
@@ -216,19 +213,19 @@ impl Outbox {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.lock().is_closed
+        self.state.lock().is_closed
     }
 
     /// Accepts no more frames. The writer still sends those that are queued.
     pub(super) fn finish(&self) {
-        self.lock().is_closed = true;
+        self.state.lock().is_closed = true;
         self.wake();
     }
 
     /// Discards the backlog, and releases the publishers, barriers and callers that wait.
     pub(super) fn close(&self) {
         let closed = State { is_closed: true, ..State::default() };
-        let state = std::mem::replace(&mut *self.lock(), closed);
+        let state = std::mem::replace(&mut *self.state.lock(), closed);
         self.metrics.dropped_messages.add(state.queued_messages + state.writing_messages);
         self.metrics.buffered_bytes.set_count(0);
         self.progressed.notify_waiters();
@@ -237,7 +234,7 @@ impl Outbox {
 
 impl Link for Outbox {
     fn forward(&self, message: &Message<'_>, groups: &[&str]) -> Delivery {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_closed
             || state.backlog_bytes() >= MAX_LINK_BYTES
             || frame::encode_message(message, groups, &mut state.frames).is_none()
@@ -250,7 +247,7 @@ impl Link for Outbox {
     }
 
     fn interest(&self, interest: &Interest<'_>) {
-        self.lock().push(&Control::Interest(*interest));
+        self.state.lock().push(&Control::Interest(*interest));
     }
 
     fn has_reply_grant(&self, token: &str, subject: &[u8]) -> BoxFuture<'static, bool> {
@@ -329,14 +326,14 @@ mod tests {
     #[test]
     fn control_frame_beyond_limit_closes_outbox() {
         let outbox = outbox();
-        outbox.lock().unwritten_bytes = MAX_CALL_BYTES;
+        outbox.state.lock().unwritten_bytes = MAX_CALL_BYTES;
         assert_eq!(outbox.call(b"q").unwrap_err(), CallError::Full);
         outbox.interest(&INTEREST);
         assert!(!outbox.is_closed());
-        outbox.lock().unwritten_bytes = MAX_CONTROL_BYTES;
+        outbox.state.lock().unwritten_bytes = MAX_CONTROL_BYTES;
         outbox.interest(&INTEREST);
         assert!(outbox.is_closed());
-        outbox.lock().unwritten_bytes = 0;
+        outbox.state.lock().unwritten_bytes = 0;
         assert!(matches!(forward_mib(&outbox), Delivery::Dropped));
     }
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use consensus::NodeId;
+use mutex::Mutex;
 use tokio::sync::{SetOnce, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -68,10 +69,6 @@ pub(super) struct PeerTable {
 }
 
 impl PeerTable {
-    fn lock(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes the table match the result of `urls`, which is read under the lock so that concurrent calls
     /// apply in order. Calls `add` for each new peer, and stops each removed one.
     pub(super) fn set_peers(
@@ -79,7 +76,7 @@ impl PeerTable {
         urls: impl Fn() -> BTreeMap<NodeId, String>,
         add: impl Fn(NodeId, String) -> Arc<PeerEntry>,
     ) {
-        let mut peers = self.lock();
+        let mut peers = self.peers.lock();
         let urls = urls();
         for removed in peers.values().filter(|peer| !urls.contains_key(&peer.entry.node)) {
             removed.entry.stop.cancel();
@@ -101,17 +98,17 @@ impl PeerTable {
     }
 
     pub(super) fn entry(&self, node: NodeId) -> Option<Arc<PeerEntry>> {
-        self.lock().get(&node).map(|peer| peer.entry.clone())
+        self.peers.lock().get(&node).map(|peer| peer.entry.clone())
     }
 
     pub(super) fn outbox(&self, node: NodeId) -> Option<Arc<Outbox>> {
-        self.lock().get(&node)?.outbox.clone()
+        self.peers.lock().get(&node)?.outbox.clone()
     }
 
     /// Returns each link with unconfirmed interest, and the count that it must confirm.
     pub(super) fn unconfirmed(&self) -> Vec<(Arc<Outbox>, u64)> {
         let mut unconfirmed = Vec::new();
-        for outbox in self.lock().values().filter_map(|peer| peer.outbox.as_ref()) {
+        for outbox in self.peers.lock().values().filter_map(|peer| peer.outbox.as_ref()) {
             if let Some(count) = outbox.unconfirmed_interest() {
                 unconfirmed.push((outbox.clone(), count));
             }
@@ -149,7 +146,7 @@ impl PeerTable {
 
     /// Ignores the entry of a removed peer, even if that peer has been added again.
     fn update(&self, entry: &PeerEntry, change: impl FnOnce(&mut PeerState)) {
-        let mut peers = self.lock();
+        let mut peers = self.peers.lock();
         if let Some(peer) = peers.get_mut(&entry.node)
             && std::ptr::eq(&*peer.entry, entry)
         {

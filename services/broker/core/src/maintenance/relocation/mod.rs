@@ -6,13 +6,14 @@
 
 mod full_disk;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use chassis::jobs::Job;
 use chassis::operation_span::OperationSpan;
 use erased::join_all;
 use messaging::ids::{Millis, Name};
 use messaging::relocation::{self, Candidates, DiskSpace, MessageStore, Pass, Relocation};
+use mutex::Mutex;
 use telemetry::metrics::{Counter, Registry};
 use tokio::sync::Semaphore;
 
@@ -144,7 +145,7 @@ impl Relocator {
         while !pass.is_done() {
             let _permit = self.steps.acquire().await.expect("the semaphore is never closed");
             let log = ctx.node().groups.wal().stats();
-            let space = self.full_disk().disk_space(log.disk_full, log.disk_bytes);
+            let space = self.full_disk.lock().disk_space(log.disk_full, log.disk_bytes);
             let Some(space) = space else { return Ok(()) };
             let _excludes_purges = ctx.handle.route().relocation_lock.lock().await;
             let plan = move |machine: &mut H::Machine| {
@@ -184,16 +185,12 @@ impl Relocator {
     /// Returns the bytes that the leaders on this broker may still copy, if its disk is full.
     pub(super) fn full_disk_allowance(&self, node: &Node) -> Option<u64> {
         let log = node.groups.wal().stats();
-        self.full_disk().allowance(log.disk_full, log.disk_bytes)
+        self.full_disk.lock().allowance(log.disk_full, log.disk_bytes)
     }
 
     /// Subtracts a committed copy from that allowance.
     pub(super) fn count_copy(&self, bytes: u64) {
-        self.full_disk().count(bytes);
-    }
-
-    fn full_disk(&self) -> MutexGuard<'_, FullDiskBudget> {
-        self.full_disk.lock().unwrap_or_else(PoisonError::into_inner)
+        self.full_disk.lock().count(bytes);
     }
 }
 

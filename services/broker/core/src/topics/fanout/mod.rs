@@ -19,11 +19,12 @@ mod subscriber;
 mod tail;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use consensus::GroupId;
 use erased::SpawnErased as _;
+use mutex::Mutex;
 use tokio::sync::watch;
 
 use crate::directory::PartitionHandle;
@@ -55,7 +56,7 @@ impl Fanout {
         self: &Arc<Self>,
         partition: &Arc<PartitionHandle>,
     ) -> (Arc<Tail>, watch::Receiver<()>) {
-        let mut tails = self.tails.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tails = self.tails.lock();
         let id = partition.route.id;
         if let Some(tail) = tails.get(&id) {
             return (tail.clone(), tail.changes());
@@ -72,7 +73,7 @@ impl Fanout {
     /// Unregisters a tail, unless it has gained a subscriber. Returns true if it was removed.
     fn remove_if_unused(&self, id: GroupId, tail: &Tail) -> bool {
         // The check runs under the lock, under which new subscribers find the tail.
-        let mut tails = self.tails.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tails = self.tails.lock();
         if tail.has_subscribers() {
             return false;
         }
@@ -82,7 +83,7 @@ impl Fanout {
 
     /// Unregisters a tail that cannot continue.
     fn remove(&self, id: GroupId) {
-        self.tails.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.tails.lock().remove(&id);
     }
 
     fn update_bytes(&self, before: usize, after: usize) {

@@ -1,8 +1,9 @@
 //! The task that tails a partition into its ring buffer while it has subscribers.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use mutex::Mutex;
 use tokio::sync::watch;
 
 use super::Fanout;
@@ -54,7 +55,7 @@ impl Tail {
     }
 
     pub(super) fn read(&self, offset: u64) -> TailRead {
-        match &*self.state.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.state.lock() {
             State::Starting => TailRead::Ring(RingRead::Empty),
             State::Running(ring) => TailRead::Ring(ring.read(offset)),
             State::Stopped => TailRead::Stopped,
@@ -62,14 +63,12 @@ impl Tail {
     }
 
     fn set_state(&self, state: State) {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = state;
+        *self.state.lock() = state;
         self.changes.send_replace(());
     }
 
     fn push(&self, fanout: &Arc<Fanout>, batch: EventBatch) {
-        if let State::Running(ring) =
-            &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner)
-        {
+        if let State::Running(ring) = &mut *self.state.lock() {
             let before = ring.bytes();
             ring.push(batch, fanout.is_full());
             fanout.update_bytes(before, ring.bytes());
@@ -78,7 +77,7 @@ impl Tail {
     }
 
     fn bytes(&self) -> usize {
-        match &*self.state.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.state.lock() {
             State::Running(ring) => ring.bytes(),
             _ => 0,
         }
