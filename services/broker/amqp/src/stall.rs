@@ -10,7 +10,7 @@ use std::time::Duration;
 use broker_core::config::Settings;
 use chassis::Context;
 use chassis::progress::Progress;
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use tokio::sync::watch;
 
 /// The description of a stall that has lasted for `amqp.stall_timeout_seconds`, if there is one.
@@ -22,7 +22,7 @@ impl LastingStall {
     pub(crate) fn watch(context: &Context<Settings>, timeout: Duration) -> Self {
         let (sender, receiver) = watch::channel(None);
         let timing = time_stalls(context.progress().clone(), timeout, sender);
-        context.tasks.spawn_until(context.stop.clone(), timing);
+        context.tasks.spawn_until("amqp_stall_timer", context.stop.clone(), timing);
         Self(receiver)
     }
 

@@ -5,10 +5,10 @@ use std::sync::{Arc, OnceLock};
 
 use chassis::config::{BaseSettings, peer_url_warnings};
 use chassis::{Context, ServiceSettings, StartError};
-use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use messaging::catalog::{self, BrokerRegistration};
 use raft_node::{ClusterIdSource, MemberInfo};
+use runtime::Spawn as _;
 
 use crate::broker::Broker;
 use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover};
@@ -75,7 +75,7 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
         storage_limits::register_gauges(&context.metrics, &broker.storage_limiter);
         // A broker without a Kafka listener also coordinates consumer groups.
         let report = broker.consumer_groups.clone().report(context.metrics.clone());
-        context.tasks.spawn_until(context.stop.clone(), report);
+        context.tasks.spawn_until("consumer_group_metrics", context.stop.clone(), report);
         broker.transactions.spawn_jobs();
         broker.sessions.spawn_sweeper();
         Ok(started)
@@ -128,16 +128,16 @@ async fn start_features(
         cluster::catch_up::watch(router.clone(), &context.health);
     }
     cluster::copy_limit::follow(context, node.clone());
-    context.tasks.spawn_erased(reconciler.run());
+    context.tasks.spawn_essential("reconciler", reconciler.run());
     node.jobs.spawn("planner", |job| Planner::new(router, &context.config.cluster).run(job));
     node.jobs.spawn("replica_mover", |job| ReplicaMover::new(router).run(job));
     node.jobs.spawn("repair", |_| node.groups.clone().repair());
     chassis::scrub::spawn(context, &node.jobs, context.config.scrub, Arc::new(node.groups.clone()));
-    context.tasks.spawn_erased(peer_probe::run(router.clone()));
+    context.tasks.spawn_until("probe_peers", context.stop.clone(), peer_probe::run(router.clone()));
     let catalog_failed = member.catalog.ended();
     let removed = member.maintain(context);
     let fenced = member.local.startup.fenced(&member.local.groups);
-    context.tasks.spawn_erased(member.shut_down(node.clone()));
+    context.tasks.spawn_essential("step_down", member.shut_down(node.clone()));
     cluster::watch_stalls(context, node);
     cluster::copies::observe(context, router);
     cluster::watch_leader(router.clone(), &context.health);
@@ -204,7 +204,8 @@ fn register_notices(context: &Context<Settings>, router: &Arc<Router>) {
     context.health.notice("clock", move || clock_router.clock_problem().map_or(Ok(()), Err));
 
     let orphans = Arc::new(AtomicUsize::new(0));
-    context.tasks.spawn_erased(cluster::count_orphans(router.node.clone(), orphans.clone()));
+    let counting = cluster::count_orphans(router.node.clone(), orphans.clone());
+    context.tasks.spawn_until("count_orphans", context.stop.clone(), counting);
     let router = router.clone();
     context.health.notice("copies", move || {
         cluster::check_no_lost_groups(&router)?;

@@ -44,7 +44,7 @@ use broker_core::Broker;
 use broker_core::cluster::KafkaAddresses;
 use broker_core::config::Settings;
 use chassis::{Context, StartError, wire};
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 
 use connection::Connection;
 use server::Server;
@@ -70,7 +70,7 @@ pub fn start(
     }
     // A broker without a listener does this too, to withdraw the address of an earlier run.
     let advertise = broker.cluster.advertise_kafka(advertised);
-    context.tasks.spawn_until(context.stop.clone(), advertise);
+    context.tasks.spawn_until("advertise_kafka_address", context.stop.clone(), advertise);
     if listeners.is_empty() {
         return Ok(());
     }

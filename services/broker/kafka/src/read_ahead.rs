@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use broker_core::directory::{GroupId, PartitionHandle};
 use broker_core::topics::fetch::{FetchBatches, Fetched};
-use erased::SpawnErased as _;
 use mutex::Mutex;
+use runtime::Spawn as _;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -62,7 +62,7 @@ impl ReadAhead {
             }
         };
         let node = &server.broker.node;
-        node.tasks.spawn_until(node.draining.clone(), task);
+        node.tasks.spawn_for_request_until("kafka_read_ahead", node.draining.clone(), task);
     }
 
     /// Returns the batches that were read ahead for `read`. Their bounds are out of date.

@@ -131,6 +131,7 @@ impl Endpoint {
         let sender = Arc::new(sender);
         let tasks = tokio_util::task::TaskTracker::new();
         let connections = tasks.clone();
+        #[expect(clippy::disallowed_methods, reason = "the receiver is not a node")]
         tasks.spawn(end.clone().run_until_cancelled_owned(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let acceptor = acceptor.clone();

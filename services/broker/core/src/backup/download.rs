@@ -5,10 +5,11 @@ use std::time::Duration;
 use api::broker::BackupSummary;
 use bytes::Bytes;
 use consensus::{GroupId, NodeId};
-use erased::{SpawnErased as _, boxed};
+use erased::boxed;
 use futures_util::{Stream, stream};
 use messaging::catalog::{CATALOG, Kind};
 use messaging::export::Export;
+use runtime::Spawn as _;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
@@ -66,7 +67,7 @@ impl Backups {
         let header = format::header(&summary);
         let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
         let draining = self.node.draining.clone();
-        self.node.tasks.spawn_erased(async move {
+        self.node.tasks.spawn_for_request("write_backup", async move {
             let _permit = permit;
             let writer = Writer { plan: &plan, sender, hash: Sha256::new() };
             let written = draining.run_until_cancelled(writer.write(header)).await;

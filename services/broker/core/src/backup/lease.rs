@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{GroupId, NodeId};
-use erased::{SpawnErased as _, join_all};
+use erased::join_all;
 use messaging::catalog::CATALOG;
 use mutex::Mutex;
+use runtime::Spawn as _;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -37,7 +38,11 @@ impl Lease {
         let caller = Arc::new(Caller { backups: backups.clone(), backup, called });
         let dropped = CancellationToken::new();
         let keep_alive = Arc::clone(&caller).keep_alive(dropped.clone());
-        backups.node.tasks.spawn_until(backups.node.stop.clone(), keep_alive);
+        backups.node.tasks.spawn_for_request_until(
+            "renew_backup_lease",
+            backups.node.stop.clone(),
+            keep_alive,
+        );
         Self { caller, _release: dropped.drop_guard() }
     }
 

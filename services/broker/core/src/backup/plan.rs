@@ -207,7 +207,7 @@ impl Planner {
     /// Takes the catalog from this broker's log, and each group from the best reachable log.
     async fn without_quorum(self) -> Result<Plan, BackupError> {
         let groups = self.lease.backups().node.groups.clone();
-        let replay = erased::spawn_blocking(move || {
+        let replay = runtime::spawn_blocking("replay_catalog", move || {
             let mut machine = CatalogMachine::default();
             groups.replay(CATALOG, &mut machine).map_err(SourceError::unreadable)?;
             Ok(machine.state)

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use consensus::GroupId;
-use erased::SpawnErased as _;
 use mutex::Mutex;
+use runtime::Spawn as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -66,7 +66,7 @@ impl Sessions {
         let replica = PinnedReplica { capture, source: Arc::new(tokio::sync::Mutex::new(source)) };
         let mut sessions = self.sessions.lock();
         let session = sessions.entry(backup).or_insert_with(|| {
-            self.node.tasks.spawn_erased(expire(self.clone(), backup));
+            self.node.tasks.spawn_essential("expire_backup_session", expire(self.clone(), backup));
             Session { renewed: Instant::now(), groups: BTreeMap::new() }
         });
         session.groups.insert(group, replica);

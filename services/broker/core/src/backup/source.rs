@@ -7,12 +7,13 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use consensus::{GroupId, Index, Term};
-use erased::SpawnErased as _;
 use messaging::catalog::Kind as GroupKind;
 use messaging::export::Export;
 use raft_node::{Group, Groups};
+use runtime::Spawn as _;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{Semaphore, mpsc};
 
 use super::continuous::{ExactState, PartName};
 use super::{Sessions, SourceError, format};
@@ -221,7 +222,7 @@ fn compact_after_release<M: Capturable>(node: &Arc<Node>, group: Group<M>, captu
             let _ = group.propose_freeing(no_op).await;
         }
     };
-    node.tasks.spawn_until(node.stop.clone(), compact);
+    node.tasks.spawn_until("compact_after_backup", node.stop.clone(), compact);
 }
 
 /// Receives the records of a group from the thread that encodes them.
@@ -234,15 +235,19 @@ pub(super) struct ChunkReader {
 
 impl ChunkReader {
     fn start(node: &Node, group: GroupId, capture: Arc<Capture>, content: Content) -> Self {
-        let (sender, chunks) = mpsc::channel(READ_AHEAD);
+        // The encoders of a state cannot be suspended, and a simulation has no thread on which they
+        // could wait. The channel then has room for the whole group.
+        let is_simulated = runtime::simulation::is_active();
+        let capacity = if is_simulated { Semaphore::MAX_PERMITS } else { READ_AHEAD };
+        let (sender, chunks) = mpsc::channel(capacity);
         let groups = node.groups.clone();
-        node.tasks.spawn_blocking_erased(move || {
+        runtime::spawn_blocking("encode_backup", move || {
             let mut output = ChunkWriter { buffer: Vec::new(), sender };
             let written = content.write(&mut output, &groups, group).and_then(|()| output.flush());
             drop(capture);
             let last = written.map(|()| Bytes::new()).map_err(SourceError::unreadable);
             // The backup may have been released.
-            let _ = output.sender.blocking_send(last);
+            let _ = output.send(last);
         });
         Self { chunks, next: 0, previous: Bytes::new() }
     }
@@ -297,6 +302,18 @@ struct ChunkWriter {
     sender: mpsc::Sender<Result<Bytes, SourceError>>,
 }
 
+impl ChunkWriter {
+    /// Blocks only while the channel is full.
+    fn send(&self, chunk: Result<Bytes, SourceError>) -> io::Result<()> {
+        let is_sent = match self.sender.try_send(chunk) {
+            Ok(()) => true,
+            Err(TrySendError::Full(chunk)) => self.sender.blocking_send(chunk).is_ok(),
+            Err(TrySendError::Closed(_)) => false,
+        };
+        if is_sent { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+    }
+}
+
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.buffer.len() == CHUNK_BYTES {
@@ -313,6 +330,6 @@ impl Write for ChunkWriter {
             return Ok(());
         }
         let chunk = Ok(std::mem::take(&mut self.buffer).into());
-        self.sender.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        self.send(chunk)
     }
 }

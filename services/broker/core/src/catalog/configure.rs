@@ -117,7 +117,8 @@ pub(crate) async fn configure_partition(
     if version == 0
         && let Some(gap) = &partition.initial_gap
     {
-        gap.skipped.get_or_try_init(|| skip_ids(ctx)).await?;
+        let ctx = ctx.clone();
+        gap.skip_once(Box::pin(async move { skip_ids(&ctx).await })).await?;
     }
     if !is_upgraded && !entry.subscriptions.is_empty() {
         upgrade::propose(ctx).await?;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use api::copy_progress::CopyProgress;
 use chassis::health::{Check, Health};
-use erased::SpawnErased as _;
 use futures_util::{StreamExt as _, stream};
 use raft_node::StateMachine;
+use runtime::Spawn as _;
 use tokio::time::{Duration, Instant};
 
 use crate::directory::{AnyGroup, GroupRoute, with_handle};
@@ -42,7 +42,7 @@ pub(crate) fn watch(router: Arc<Router>, health: &Health) {
     let check = health.check("caught_up", "waiting for the catalog");
     let tasks = router.node.tasks.clone();
     let stop = router.node.stop.clone();
-    tasks.spawn_until(stop, run(router, check));
+    tasks.spawn_until("watch_catch_up", stop, run(router, check));
 }
 
 async fn run(router: Arc<Router>, check: Check) {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use api::broker::CopyLimitResponse;
 use chassis::Context;
-use erased::{SpawnErased as _, boxed};
+use erased::boxed;
 use messaging::catalog::Catalog;
+use runtime::Spawn as _;
 
 use super::ClusterAdmin;
 use crate::config::Settings;
@@ -58,5 +59,5 @@ pub(crate) fn follow(context: &Context<Settings>, node: Arc<Node>) {
             }
         }
     };
-    context.tasks.spawn_until(context.stop.clone(), following);
+    context.tasks.spawn_until("follow_copy_limit", context.stop.clone(), following);
 }

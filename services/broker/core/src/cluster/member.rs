@@ -6,12 +6,12 @@ use std::time::Duration;
 use chassis::clock_file::ClockFile;
 use chassis::health::Check;
 use chassis::{Context, StartError};
-use erased::SpawnErased as _;
 use messaging::catalog::{CATALOG, MAX_BROKERS};
 use messaging::frame;
 use raft_node::{
     Adopt, Commands, DataDir, Group, Host, LocalMember, Owner, PeerService, Removed, Startup,
 };
+use runtime::Spawn as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -91,9 +91,10 @@ impl Member {
         time.mark_joined();
         // The clock file is written only now, so that a rejected start writes nothing.
         let recorded = time.clone();
-        context
-            .tasks
-            .spawn_erased(clock_file.record(move || recorded.now_ms(), context.stop.clone()));
+        context.tasks.spawn_essential(
+            "record_clock",
+            clock_file.record(move || recorded.now_ms(), context.stop.clone()),
+        );
         let groups = &local.groups;
         groups.use_run_tables_after_upgrade();
         context.members.set(groups.any_peer_at(cluster));
@@ -128,26 +129,22 @@ impl Member {
         check.fail(
             "this broker has not caught up with the catalog yet, or the catalog has no leader",
         );
-        tasks.spawn_erased(async move {
-            let caught_up = async {
-                loop {
-                    let me = node.id();
-                    let query = move |machine: &CatalogMachine| {
-                        let is_registered = machine.state.brokers().contains_key(&me);
-                        is_registered.then(|| machine.state.revision())
-                    };
-                    if let Ok(Some(revision)) = node.catalog.query(query).await
-                        && revision <= node.directory().revision
-                    {
-                        return;
-                    }
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
+        tasks.spawn_until("catch_up_with_catalog", node.stop.clone(), async move {
+            let me = node.id();
+            let query = move |machine: &CatalogMachine| {
+                let is_registered = machine.state.brokers().contains_key(&me);
+                is_registered.then(|| machine.state.revision())
             };
-            if node.stop.clone().run_until_cancelled(caught_up).await.is_some() {
-                node.directory().caught_up.set();
-                check.pass();
+            loop {
+                if let Ok(Some(revision)) = node.catalog.query(query).await
+                    && revision <= node.directory().revision
+                {
+                    break;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
+            node.directory().caught_up.set();
+            check.pass();
         });
     }
 

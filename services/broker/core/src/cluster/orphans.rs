@@ -18,24 +18,21 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(30);
 /// Poll interval until this broker has caught up with the catalog.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Updates `count` until the process stops.
+/// Updates `count` periodically.
 pub(crate) async fn count(node: Arc<Node>, count: Arc<AtomicUsize>) {
-    let counting = async {
-        loop {
-            let is_caught_up = node.complete_directory().is_ok();
-            // The WAL is read first: a group that is created meanwhile is in the catalog before it
-            // is in the WAL.
-            let stored = node.groups.wal().groups();
-            let Ok(catalog) = node.local_catalog().await else {
-                return;
-            };
-            if is_caught_up {
-                count.store(orphans(&node.groups, &stored, &catalog), Ordering::Relaxed);
-            }
-            tokio::time::sleep(if is_caught_up { COUNT_INTERVAL } else { STARTUP_INTERVAL }).await;
+    loop {
+        let is_caught_up = node.complete_directory().is_ok();
+        // The WAL is read first: a group that is created meanwhile is in the catalog before it
+        // is in the WAL.
+        let stored = node.groups.wal().groups();
+        let Ok(catalog) = node.local_catalog().await else {
+            return;
+        };
+        if is_caught_up {
+            count.store(orphans(&node.groups, &stored, &catalog), Ordering::Relaxed);
         }
-    };
-    node.stop.run_until_cancelled(counting).await;
+        tokio::time::sleep(if is_caught_up { COUNT_INTERVAL } else { STARTUP_INTERVAL }).await;
+    }
 }
 
 fn orphans(groups: &Groups, stored: &[GroupId], catalog: &Catalog) -> usize {

@@ -160,7 +160,8 @@ impl Planner {
             PlannerClock { now_ms: self.router.node.now_ms(), leading_since_ms: leading.since_ms };
         let state = state.clone();
         // Planning examines every group, so it runs on a blocking thread.
-        let planned = erased::spawn_blocking(move || plan(&state, &clock, limits)).await;
+        let planned =
+            runtime::spawn_blocking("plan_placement", move || plan(&state, &clock, limits)).await;
         for command in planned.unwrap_or_default() {
             tracing::info!(?command, "planned");
             self.propose(&command).await?;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use chassis::health::Health;
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 
 use crate::route::Router;
 
@@ -14,20 +14,17 @@ pub(crate) fn watch(router: Arc<Router>, health: &Health) {
     let check = health.check("leader", "starting");
     check.pass();
     let tasks = router.node.tasks.clone();
-    tasks.spawn_erased(async move {
+    tasks.spawn_until("watch_catalog_leader", router.node.stop.clone(), async move {
         let mut leadership = router.node.catalog.leadership();
-        let watching = async {
-            loop {
-                router.leader_lost(leadership.clone()).await;
-                check.fail(
-                    "the catalog has no leader: this broker cannot reach a majority of the brokers",
-                );
-                if leadership.wait_for(|now| now.leader.is_some()).await.is_err() {
-                    return;
-                }
-                check.pass();
+        loop {
+            router.leader_lost(leadership.clone()).await;
+            check.fail(
+                "the catalog has no leader: this broker cannot reach a majority of the brokers",
+            );
+            if leadership.wait_for(|now| now.leader.is_some()).await.is_err() {
+                return;
             }
-        };
-        router.node.stop.clone().run_until_cancelled(watching).await;
+            check.pass();
+        }
     });
 }

@@ -7,9 +7,10 @@ use chassis::Context;
 use chassis::group_health::{Condition, GroupHealth};
 use chassis::safe_to_stop::{self, MIN_REDUNDANT_MEMBERS, Params};
 use consensus::{GroupId, NodeId};
-use erased::{SpawnErased as _, boxed};
+use erased::boxed;
 use messaging::catalog::{CATALOG, Catalog};
 use raft_node::{ReplicaMonitor, ReplicaState, StopBlocker};
+use runtime::Spawn as _;
 
 use super::ClusterAdmin;
 use crate::config::Settings;
@@ -24,8 +25,8 @@ pub(crate) fn watch(context: &Context<Settings>, router: Arc<Router>) {
     let mut monitor = ReplicaMonitor::new(groups.clone());
     let mut output = GroupHealth::new(&context.metrics, &health);
     let report = groups.report_impairment(move || safe_to_stop::impairment(&health));
-    context.tasks.spawn_until(context.stop.clone(), report);
-    context.tasks.spawn_until(context.stop.clone(), async move {
+    context.tasks.spawn_until("report_impairment", context.stop.clone(), report);
+    context.tasks.spawn_until("watch_redundancy", context.stop.clone(), async move {
         while let Ok(catalog) = router.node.local_catalog().await {
             let local = monitor.sample().await;
             output.publish(degraded(&router, &catalog, &local)).await;

@@ -32,11 +32,11 @@ use api::problem::Code;
 use chassis::budget::Budget;
 use chassis::problem::Problem;
 use consensus::{GroupId, NodeId};
-use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use messaging::consumers::{ConsumerSpec, LinkId, MAX_CONSUMERS};
 use messaging::ids::{Name, SessionId};
 use mutex::Mutex;
+use runtime::Spawn as _;
 
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
@@ -267,7 +267,7 @@ impl Shared {
         let mailbox = links.entry(queue.route.id).or_insert_with(|| {
             let mailbox = Arc::new(Mailbox::default());
             let link = link::Link::new(self.clone(), queue.clone(), mailbox.clone());
-            self.router.node.tasks.spawn_erased(link.run());
+            self.router.node.tasks.spawn_essential("consumer_link", link.run());
             mailbox
         });
         mailbox.clone()

@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 
 use consensus::{GroupId, Term};
-use erased::SpawnErased as _;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
@@ -15,6 +14,7 @@ use messaging::frame::{self, Envelope, Records};
 use messaging::partition::{KeyedRecord, PartitionCommand, PartitionReply};
 use messaging::skip::SkipIds;
 use mutex::Mutex;
+use runtime::Spawn as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Coordinator, History, Writes};
@@ -88,7 +88,7 @@ impl<C: Coordinator> Shards<C> {
             writes: FuturesOrdered::new(),
         };
         let node = ctx.node();
-        node.tasks.spawn_until(node.stop.clone(), shard.run(calls));
+        node.tasks.spawn_until("kafka_coordinator", node.stop.clone(), shard.run(calls));
         running.insert(ctx.group.id(), RunningShard { term, sender: sender.clone() });
         Ok(sender)
     }

@@ -147,13 +147,14 @@ mod tests {
         let mailbox = mailboxes.open(NodeId(1));
         let other = mailboxes.open(NodeId(1));
         let id = mailbox.id;
-        let mut readers = tokio::task::JoinSet::new();
-        readers.spawn(async move { [next_size(&mailbox).await, next_size(&mailbox).await] });
+        let reader = runtime::spawn("reader", async move {
+            [next_size(&mailbox).await, next_size(&mailbox).await]
+        });
         tokio::task::yield_now().await;
         for bytes in [2, 1] {
             assert_eq!(mailboxes.deliver(id, reply(bytes)), ReplyOutcome::Delivered);
         }
-        assert_eq!(readers.join_all().await, [[2, 1]]);
+        assert_eq!(reader.await.unwrap(), [2, 1]);
         assert_eq!(next_size(&other).now_or_never(), None);
         assert_eq!(mailboxes.deliver(id, reply(1)), ReplyOutcome::NoRecipient);
     }

@@ -5,6 +5,7 @@
 
 mod captures;
 mod group_route;
+mod initial_gap;
 mod topic_id;
 mod topic_watchers;
 
@@ -26,7 +27,7 @@ use messaging::ids::{Epoch, Name, SessionId, SubscriptionId};
 use messaging::queue::QueueOptions;
 use messaging::routing::RoutingTable;
 use mutex::Mutex;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +39,7 @@ use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachi
 pub use consensus::{GroupId, NodeId};
 pub use group_route::GroupVersion;
 pub(crate) use group_route::{GroupRoute, LeaderTerm, LocalReplica, ReplicaFault, RouteTarget};
+pub(crate) use initial_gap::InitialGap;
 pub use topic_id::kafka_topic_id;
 pub(crate) use topic_watchers::{ChangedTopics, TopicWatch, TopicWatchers};
 
@@ -174,15 +176,6 @@ pub struct PartitionHandle {
     pub(crate) down_since: Mutex<Option<Instant>>,
     /// Present if clients may hold offsets of an earlier topic of the same name.
     pub(crate) initial_gap: Option<InitialGap>,
-}
-
-/// The progress of a partition that must skip offsets before its first message.
-#[derive(Debug, Default)]
-pub(crate) struct InitialGap {
-    /// Set once this broker has skipped them as the leader.
-    pub(crate) skipped: OnceCell<()>,
-    /// Set once this broker knows that a leader has configured the partition.
-    pub(crate) is_confirmed: AtomicBool,
 }
 
 /// The scope of a lease on a message of a subscription.

@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use consensus::GroupId;
-use erased::SpawnErased as _;
 use messaging::ids::Name;
 use mutex::Mutex;
+use runtime::Spawn as _;
 
 use super::Exchanges;
 use super::direct::Position;
@@ -96,7 +96,7 @@ impl Exchanges {
             Entry::Occupied(mut entry) => return entry.get_mut().push_back(copy),
             Entry::Vacant(entry) => entry.insert_entry(VecDeque::from([copy])).key().clone(),
         };
-        self.node.tasks.spawn_erased(self.clone().run_batcher(key));
+        self.node.tasks.spawn_essential("publish_batcher", self.clone().run_batcher(key));
     }
 
     async fn run_batcher(self: Arc<Self>, key: BatcherKey) {

@@ -16,9 +16,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use consensus::NodeId;
-use erased::{SpawnErased as _, join_all};
+use erased::join_all;
 use messaging::catalog::{CATALOG, Catalog};
 use mutex::Mutex;
+use runtime::Spawn as _;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Directory;
@@ -91,7 +92,7 @@ impl Freshness {
         }
         if age >= LEASE / 2 && !self.0.is_renewing.swap(true, Ordering::AcqRel) {
             let freshness = self.clone();
-            self.node().tasks.spawn_erased(async move {
+            self.node().tasks.spawn_essential("renew_routing_lease", async move {
                 freshness.renew().await;
                 freshness.0.is_renewing.store(false, Ordering::Release);
             });

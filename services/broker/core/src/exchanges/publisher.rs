@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use messaging::frame::{Envelope, Record};
 use messaging::ids::Name;
@@ -71,7 +70,11 @@ impl Publisher {
             }
         }
         *backlog = Some(vec![ticket]);
-        shared.exchanges.node.tasks.spawn_erased(shared.clone().route_backlog());
+        shared
+            .exchanges
+            .node
+            .tasks
+            .spawn_for_request("route_backlog", shared.clone().route_backlog());
         confirmation
     }
 

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use chassis::Context;
 use chassis::budget::{Budget, Charge};
 use consensus::NodeId;
-use erased::SpawnErased as _;
 use messaging::live::InboxRule;
 use mutex::{RwLock, RwLockReadGuard};
+use runtime::Spawn as _;
 use telemetry::metrics::Registry;
 
 use super::LiveSettings;
@@ -63,7 +63,7 @@ impl Hub {
         if has_tokens {
             let expiring = hub.clone();
             let expire = async move { expiring.reply_grants.expire().await };
-            context.tasks.spawn_until(context.stop.clone(), expire);
+            context.tasks.spawn_until("expire_reply_grants", context.stop.clone(), expire);
         }
         hub
     }

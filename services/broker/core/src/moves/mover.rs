@@ -8,9 +8,10 @@ use std::time::Duration;
 use chassis::jobs::Job;
 use chassis::operation_span::OperationSpan;
 use consensus::GroupId;
-use erased::{SpawnErased as _, join_all};
+use erased::join_all;
 use messaging::ids::Name;
 use messaging::queue::CyclicSend;
+use runtime::Spawn as _;
 use telemetry::trace::WithContext as _;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -64,7 +65,7 @@ impl MoverHandle {
             reviewed_at: now,
             finished_since: None,
         };
-        exchanges.node.tasks.spawn_erased(async move {
+        exchanges.node.tasks.spawn_essential("message_mover", async move {
             mover.stop.clone().run_until_cancelled(Box::pin(mover.run())).await;
             mover.source.close().await;
         });
@@ -336,19 +337,23 @@ impl Mover {
             })
         };
         let all = join_all(stores.into_iter().map(execute));
-        self.exchanges.node.tasks.spawn_until(self.stop.clone(), async move {
-            let all = match spans.last() {
-                Some(span) => span.instrument(all),
-                None => all.with_current_context(),
-            };
-            let failure = all.await.into_iter().flatten().next();
-            for span in spans.into_iter().rev() {
-                match &failure {
-                    Some((code, reason)) => span.fail(*code, reason),
-                    None => span.succeed(),
+        self.exchanges.node.tasks.spawn_until(
+            "store_moved_messages",
+            self.stop.clone(),
+            async move {
+                let all = match spans.last() {
+                    Some(span) => span.instrument(all),
+                    None => all.with_current_context(),
+                };
+                let failure = all.await.into_iter().flatten().next();
+                for span in spans.into_iter().rev() {
+                    match &failure {
+                        Some((code, reason)) => span.fail(*code, reason),
+                        None => span.succeed(),
+                    }
                 }
-            }
-        });
+            },
+        );
     }
 
     async fn end_store(&mut self, StoreResult { group, ids, progress }: StoreResult) {

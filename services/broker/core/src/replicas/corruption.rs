@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::GroupId;
-use erased::SpawnErased as _;
 use messaging::catalog::{CatalogCommand, Placement};
 use raft_node::Failure;
+use runtime::Spawn as _;
 use tokio_util::sync::CancellationToken;
 
 use crate::directory::GroupRoute;
@@ -46,7 +46,7 @@ pub(crate) fn report_corrupt<M: Send + 'static>(node: &Arc<Node>, route: &Arc<Gr
         let report = || report_corrupt_once(&reporter, route.id, route.placement());
         repeat_while_corrupt(&route, report).await;
     };
-    node.tasks.spawn_until(node.stop.clone(), reporting);
+    node.tasks.spawn_until("report_corruption", node.stop.clone(), reporting);
 }
 
 /// Calls `report` until it returns false or the replica is removed. The placement of a deleted

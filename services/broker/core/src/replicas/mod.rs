@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Term;
-use erased::SpawnErased as _;
 use messaging::ids::Epoch;
 use raft_node::{Group, Leadership};
+use runtime::Spawn as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -79,7 +79,7 @@ pub(crate) fn spawn<H: HostedGroup, T: LeaderTask<On = H>>(
 ) {
     let router = router.clone();
     let tasks = router.node.tasks.clone();
-    tasks.spawn_erased(async move {
+    tasks.spawn_essential("replica", async move {
         let stop = router.node.stop.clone();
         let stopped = async {
             serve(&router, &handle, &group, new_task).await;

@@ -13,6 +13,8 @@ use crate::route::{GroupHandle, OpContext};
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// Delay after a failure, such as a full dead-letter queue.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Minimum interval between runs that wait for a time, so that the clock advances between them.
+const MIN_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum interval between runs, because the clock may change during a long delay.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -37,7 +39,8 @@ pub(super) async fn until<H: GroupHandle>(
     let delay = match next {
         Ok(NextRun::Now) => Duration::ZERO,
         Ok(NextRun::Due(due) | NextRun::Eager(due)) => due.map_or(MAX_INTERVAL, |due| {
-            Duration::from_millis(due.saturating_sub(ctx.node().now_ms())).min(MAX_INTERVAL)
+            let remaining = Duration::from_millis(due.saturating_sub(ctx.node().now_ms()));
+            remaining.clamp(MIN_INTERVAL, MAX_INTERVAL)
         }),
         Err(error) => {
             if !ctx.handle.route().deleted.is_cancelled() {

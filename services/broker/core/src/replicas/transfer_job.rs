@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use chassis::jobs::Job;
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -30,9 +30,10 @@ impl TransferJob {
     {
         let wakeup = Arc::new(Notify::new());
         let tasks = &ctx.node().tasks;
+        let stop = ctx.node().stop.clone();
         let ctx = ctx.clone();
         let woken = Arc::clone(&wakeup);
-        let task = tasks.spawn_erased(async move {
+        let task = tasks.spawn_until("leader_job", stop, async move {
             loop {
                 let running = Box::pin(pass(ctx.clone(), job.clone()));
                 let next = job.run(running).await;

@@ -144,28 +144,23 @@ impl PeerProbe {
     }
 }
 
-/// Probes the peers until the process stops.
+/// Probes the peers periodically.
 pub(crate) async fn run(router: Arc<Router>) {
     let timeout = router.election_timeout;
     let mut last_full_round = tokio::time::Instant::now();
-    let stop = router.node.stop.clone();
-    let probing = async {
-        loop {
-            let is_full_round = last_full_round.elapsed() >= IDLE_INTERVAL;
-            if is_full_round {
-                last_full_round = tokio::time::Instant::now();
-            }
-            let probes = router.peers.probes(router.node.id());
-            let due = probes.iter().filter(|(_, probe)| is_full_round || probe.is_watched());
-            let requests = due.map(|(_, probe)| probe.send(&router.node.time, timeout));
-            join_all(requests).await;
-            let others: Vec<_> =
-                probes.iter().filter_map(|(_, probe)| *probe.clocks.lock()).collect();
-            router.node.time.synchronize(&others);
-            tokio::time::sleep(timeout / 2).await;
+    loop {
+        let is_full_round = last_full_round.elapsed() >= IDLE_INTERVAL;
+        if is_full_round {
+            last_full_round = tokio::time::Instant::now();
         }
-    };
-    stop.run_until_cancelled(probing).await;
+        let probes = router.peers.probes(router.node.id());
+        let due = probes.iter().filter(|(_, probe)| is_full_round || probe.is_watched());
+        let requests = due.map(|(_, probe)| probe.send(&router.node.time, timeout));
+        join_all(requests).await;
+        let others: Vec<_> = probes.iter().filter_map(|(_, probe)| *probe.clocks.lock()).collect();
+        router.node.time.synchronize(&others);
+        tokio::time::sleep(timeout / 2).await;
+    }
 }
 
 impl Router {

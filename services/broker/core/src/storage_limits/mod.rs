@@ -21,12 +21,14 @@ use std::sync::Arc;
 
 use api::broker::{ALL_NAMES, StorageLimitView};
 use erased::boxed;
-use futures_util::{StreamExt as _, stream};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use messaging::catalog::{Changed, StorageLimitCommand};
 use messaging::frame::Records;
 use messaging::ids::Name;
-use mutex::{Mutex, MutexGuard};
+use mutex::Mutex;
 use telemetry::metrics::{Counter, Family, Registry};
+use tokio::sync::OwnedMutexGuard;
 
 use crate::directory::{INTERNAL_QUEUES, TopicHandle, is_coordinator_topic};
 use crate::encoding::generated_name::owner_prefix;
@@ -57,12 +59,22 @@ pub struct StorageLimiter {
 struct Meter {
     account: Mutex<Account>,
     /// The result of the last measurement. The lock lets concurrent writes share the next one.
-    sizes: tokio::sync::Mutex<GroupSizes>,
+    sizes: Arc<tokio::sync::Mutex<GroupSizes>>,
 }
 
 impl Meter {
-    fn account(&self) -> MutexGuard<'_, Account> {
-        self.account.lock()
+    /// Replaces `sizes` with the result of `measurement`, and returns their sum. Other writes wait for
+    /// the measurement, so it continues if the caller is cancelled.
+    async fn update(
+        mut sizes: OwnedMutexGuard<GroupSizes>,
+        measurement: impl FnOnce(GroupSizes) -> BoxFuture<'static, GroupSizes>,
+    ) -> u64 {
+        let measuring = measurement(sizes.clone());
+        let update = runtime::spawn("measure_storage", async move {
+            *sizes = measuring.await;
+            sizes.values().sum()
+        });
+        update.await.expect("a measurement ends only with its result")
     }
 }
 
@@ -77,7 +89,7 @@ pub(crate) struct StoragePermit {
 impl Drop for StoragePermit {
     fn drop(&mut self) {
         for meter in &self.meters {
-            meter.account().release(self.bytes);
+            meter.account.lock().release(self.bytes);
         }
     }
 }
@@ -200,33 +212,46 @@ impl StorageLimiter {
     }
 
     /// Admits or rejects a write under one limit, and measures the usage first if necessary.
-    async fn decide(&self, prefix: &str, meter: &Meter, limit: u64, bytes: u64) -> Decision {
-        let arrival = meter.account().next_measurement();
-        let decide = || meter.account().decide(limit, bytes, arrival, self.router.node.clock.now());
+    async fn decide(&self, prefix: &str, meter: &Arc<Meter>, limit: u64, bytes: u64) -> Decision {
+        let arrival = meter.account.lock().next_measurement();
+        let decide =
+            || meter.account.lock().decide(limit, bytes, arrival, self.router.node.clock.now());
         let mut decision = decide();
         if decision != Decision::Measure {
             return decision;
         }
-        let mut sizes = meter.sizes.lock().await;
+        let sizes = meter.sizes.clone().lock_owned().await;
         // Another write may have measured while this one waited for the lock.
         decision = decide();
         if decision == Decision::Measure {
-            self.measure(prefix, meter, &mut sizes).await;
+            self.measure(prefix, meter, sizes).await;
             decision = decide();
         }
         decision
     }
 
     /// Updates `sizes` and the account, and returns the stored bytes under the prefix.
-    async fn measure(&self, prefix: &str, meter: &Meter, sizes: &mut GroupSizes) -> u64 {
+    async fn measure(
+        &self,
+        prefix: &str,
+        meter: &Arc<Meter>,
+        sizes: OwnedMutexGuard<GroupSizes>,
+    ) -> u64 {
         self.measurements.inc();
         let scope = Scope::Prefix(prefix.to_owned());
-        usage::await_unmeasured_groups(&self.router.node, &scope, sizes).await;
-        let start = meter.account().start_measurement(self.router.node.clock.now());
-        *sizes = usage::measure(&self.router, scope, sizes).await;
-        let stored_bytes = sizes.values().sum();
-        meter.account().finish_measurement(start, stored_bytes);
-        stored_bytes
+        let router = self.router.clone();
+        let meter = meter.clone();
+        let measurement = |previous: GroupSizes| {
+            let measuring = async move {
+                usage::await_unmeasured_groups(&router.node, &scope, &previous).await;
+                let start = meter.account.lock().start_measurement(router.node.clock.now());
+                let sizes = usage::measure(&router, scope, &previous).await;
+                meter.account.lock().finish_measurement(start, sizes.values().sum());
+                sizes
+            };
+            measuring.boxed()
+        };
+        Meter::update(sizes, measurement).await
     }
 
     fn meter(&self, prefix: &str) -> Arc<Meter> {
@@ -250,8 +275,8 @@ impl StorageLimiter {
     #[boxed]
     pub async fn view(&self, prefix: &str, limit: u64) -> StorageLimitView {
         let meter = self.meter(prefix);
-        let mut sizes = meter.sizes.lock().await;
-        let used_bytes = self.measure(prefix, &meter, &mut sizes).await;
+        let sizes = meter.sizes.clone().lock_owned().await;
+        let used_bytes = self.measure(prefix, &meter, sizes).await;
         StorageLimitView::new(display_prefix(prefix).to_owned(), limit, used_bytes)
     }
 
@@ -306,4 +331,25 @@ fn is_internal(name: &Name) -> bool {
 
 fn has_only_tombstones(records: &Records) -> bool {
     records.sizes.iter().all(|size| size.body == 0 && size.envelope <= MAX_EXEMPT_TOMBSTONE_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use consensus::GroupId;
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn next_write_gets_measurement_of_cancelled_write() {
+        let meter = Meter::default();
+        let measured = GroupSizes::from([(GroupId(7), 100)]);
+        let result = measured.clone();
+        let measurement = |_| sleep(Duration::from_secs(2)).map(|()| result).boxed();
+        let update = Meter::update(meter.sizes.clone().lock_owned().await, measurement);
+        assert!(timeout(Duration::from_secs(1), update).await.is_err());
+        assert_eq!(*meter.sizes.lock().await, measured);
+    }
 }

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use erased::SpawnErased as _;
 use mutex::MutexGuard;
+use runtime::Spawn as _;
 use tokio::time::{Instant, sleep};
 
 use super::read::Locate;
@@ -126,7 +126,7 @@ impl Router {
             }
             *down_since(&partition) = None;
         };
-        self.node.tasks.spawn_until(self.node.stop.clone(), probe);
+        self.node.tasks.spawn_until("probe_partition", self.node.stop.clone(), probe);
     }
 
     /// Fails if the partition has been marked down for longer than `grace`.

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use erased::{SpawnErased as _, join_all};
+use erased::join_all;
 use kafka::ErrorCode;
 use kafka::transaction::{HOLD_LEASE_MS, Request};
+use runtime::Spawn as _;
 
 use super::{TransactionError, Transactions};
 use crate::directory::PartitionHandle;
@@ -83,7 +84,11 @@ impl Drop for CommitHold {
             let request = Request::ReleaseHold(self.id);
             // After a failure, the lease ends the hold.
             let release = async move { drop(transactions.call(&partition, request).await) };
-            node.tasks.spawn_until(node.stop.clone(), release);
+            node.tasks.spawn_for_request_until(
+                "release_transaction_hold",
+                node.stop.clone(),
+                release,
+            );
         }
     }
 }

@@ -15,10 +15,11 @@ mod shard;
 use std::sync::Arc;
 use std::time::Duration;
 
-use erased::{SpawnErased as _, boxed};
+use erased::boxed;
 use futures_util::future::{BoxFuture, try_join_all};
 use kafka::ErrorCode;
 use kafka::transaction::{Change, Description, Filter, MAX_WAIT_MS, Outcome, Reply, Request};
+use runtime::Spawn as _;
 use serde::{Deserialize, Serialize};
 use telemetry::metrics::Registry;
 
@@ -95,7 +96,11 @@ impl Transactions {
     /// Starts the background work. A broker without a Kafka listener needs it too.
     pub(crate) fn spawn_jobs(&self) {
         let node = &self.router.node;
-        node.tasks.spawn_until(node.stop.clone(), self.clone().sample_shards());
+        node.tasks.spawn_until(
+            "transaction_metrics",
+            node.stop.clone(),
+            self.clone().sample_shards(),
+        );
         node.jobs.spawn("orphan_transactions", |job| self.clone().end_orphans(job));
     }
 

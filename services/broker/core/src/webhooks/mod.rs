@@ -27,9 +27,10 @@ use api::broker::PushTested;
 use chassis::StartError;
 use client::webhook::{AddressPolicy, Caller};
 use client::{TlsConfig, Url};
-use erased::{SpawnErased as _, boxed, join_all};
+use erased::{boxed, join_all};
 use messaging::ids::Name;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use runtime::Spawn as _;
+use tokio_util::sync::DropGuard;
 
 use crate::catalog::CatalogAdmin;
 use crate::config::Settings;
@@ -182,15 +183,7 @@ fn spawn(
     let subscription = subscription.clone();
     let pusher =
         Pusher { webhooks: webhooks.clone(), ctx: ctx.clone(), subscription, push, webhook, slots };
-    let cancel = CancellationToken::new();
-    let stop = ctx.node().stop.clone();
-    let guard = cancel.clone().drop_guard();
-    ctx.node().tasks.spawn_erased(async move {
-        tokio::select! {
-            () = stop.cancelled() => (),
-            () = cancel.cancelled() => (),
-            () = pusher.run() => (),
-        }
-    });
-    Some(guard)
+    let stop = ctx.node().stop.child_token();
+    ctx.node().tasks.spawn_until("webhook_pusher", stop.clone(), async move { pusher.run().await });
+    Some(stop.drop_guard())
 }

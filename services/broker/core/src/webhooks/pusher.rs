@@ -31,6 +31,8 @@ const MAX_PULL: usize = 64;
 const GRACE_MS: u64 = 10_000;
 /// Delay after a transient failure, such as a partition that is not configured yet.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Minimum poll interval, so that the clock advances between two polls.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum poll interval, because the clock may change.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of attempts at a settlement while the log is overloaded.
@@ -106,10 +108,7 @@ impl Pusher {
         match request.run(self.ctx.clone()).await {
             Ok(Some(pulled)) if pulled.messages.is_empty() => {
                 let due = pulled.due_in_ms.map_or(MAX_POLL_INTERVAL, Duration::from_millis);
-                Err(Wait::Messages(
-                    pulled.seen,
-                    due.clamp(Duration::from_millis(1), MAX_POLL_INTERVAL),
-                ))
+                Err(Wait::Messages(pulled.seen, due.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)))
             }
             Ok(Some(pulled)) => Ok(pulled.messages.into_iter().zip(admitted).collect()),
             // The partition is not configured yet, or its leadership is changing.
@@ -144,7 +143,9 @@ impl Pusher {
         match wait {
             Wait::Replaced => (),
             // Checks again early, because another pusher's probe may close the breaker.
-            Wait::For(remaining) => tokio::time::sleep(remaining.min(MAX_POLL_INTERVAL)).await,
+            Wait::For(remaining) => {
+                tokio::time::sleep(remaining.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await
+            }
             Wait::FreeSlot => {
                 let _ = tokio::time::timeout(RETRY_DELAY, self.slots.freed()).await;
             }

@@ -21,11 +21,11 @@ use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
 use chassis::routing::post;
-use erased::SpawnErased as _;
 use messaging::ack::AckId;
 use messaging::dispatch::Release;
 use messaging::ids::Name;
 use messaging::queue::QueueOptions;
+use runtime::Spawn as _;
 
 use super::params::{QueueParam, SubscriptionParam, TopicParam};
 use super::{outgoing, settings};
@@ -337,7 +337,7 @@ impl Drop for ReleaseGuard<'_> {
         let broker = self.broker.clone();
         let source = self.source.clone();
         let ids: Vec<String> = self.messages.drain(..).map(|message| message.ack_id).collect();
-        self.broker.node.tasks.spawn_erased(async move {
+        self.broker.node.tasks.spawn_for_request("release_undelivered", async move {
             let release = SettleAction::Nack(Release::Free { delay_ms: 0 });
             let _ = source.settle(&broker, ids, release).await;
         });

@@ -216,6 +216,7 @@ impl Run {
         };
         // The queue can be gone before the response, and the stream's consumer leaves with it.
         let mut ending = tokio::task::JoinSet::new();
+        #[expect(clippy::disallowed_methods, reason = "the test's client is not a node")]
         ending.spawn(async move { request.send().await.map(drop) });
         self.broker.until_status(Method::GET, &path(QUEUE), 404).await;
     }

@@ -11,10 +11,11 @@ use bytes::Bytes;
 use chassis::operation_span::OperationSpan;
 use chassis::problem::Problem;
 use consensus::{GroupId, NodeId, Term};
-use erased::{SpawnErased as _, boxed};
+use erased::boxed;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use messaging::catalog::{CATALOG, Catalog};
+use runtime::Spawn as _;
 use telemetry::trace::Span;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -65,7 +66,7 @@ impl Backups {
         let base = span.instrument(capture).await.unwrap_or(Err(BackupError::Draining.into()));
         let base = finish_span(span, base)?;
         let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
-        self.node.tasks.spawn_erased(async move {
+        self.node.tasks.spawn_for_request("write_base_backup", async move {
             let _permit = permit;
             let written = draining.run_until_cancelled(Box::pin(base.write(Output(sender)))).await;
             match written.unwrap_or(Err(BackupError::Draining.into())) {

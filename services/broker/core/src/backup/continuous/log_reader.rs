@@ -92,7 +92,7 @@ impl ReadLogs {
             results
         };
         // The runtime may be shutting down. The next batch then asks for these groups again.
-        erased::spawn_blocking(read_all).await.unwrap_or_default()
+        runtime::spawn_blocking("read_log_tails", read_all).await.unwrap_or_default()
     }
 }
 

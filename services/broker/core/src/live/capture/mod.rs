@@ -22,7 +22,7 @@ mod writer;
 
 use std::sync::Arc;
 
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use telemetry::metrics::Registry;
 
 use crate::exchanges::Exchanges;
@@ -59,7 +59,7 @@ impl Captures {
         let observed = backlog.clone();
         registry.before_encoding(move || pending.set_count(observed.bytes() as u64));
         let gate = Arc::new(Gate::new());
-        node.tasks.spawn_until(node.stop.clone(), gate.clone().run(node.clone()));
+        node.tasks.spawn_until("capture_gate", node.stop.clone(), gate.clone().run(node.clone()));
         Arc::new(Self { node: node.clone(), exchanges, backlog, gate, losses })
     }
 }

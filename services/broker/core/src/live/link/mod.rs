@@ -31,9 +31,9 @@ use api::problem::Code;
 use chassis::problem::{Problem, chain};
 use client::TlsConfig;
 use consensus::NodeId;
-use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use http::Request;
+use runtime::Spawn as _;
 use telemetry::metrics::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -137,7 +137,7 @@ impl Links {
     pub(crate) fn start(self: &Arc<Self>) {
         self.refresh_peers();
         let links = self.clone();
-        self.local.tasks.spawn_erased(async move {
+        self.local.tasks.spawn_essential("live_link_membership", async move {
             let end_startup = async {
                 sleep(STARTUP_TIMEOUT).await;
                 links.peers.mark_started();
@@ -171,7 +171,7 @@ impl Links {
                 known_drops: AtomicU64::new(0),
             });
             let connector = Connector { links: self.clone(), peer: peer.clone(), accepted };
-            self.local.tasks.spawn_erased(connector.run());
+            self.local.tasks.spawn_essential("live_link", connector.run());
             peer
         });
     }
@@ -186,14 +186,13 @@ impl Links {
         };
         let upgrade = hyper::upgrade::on(&mut request);
         let links = self.clone();
-        self.local.tasks.spawn_erased(async move {
-            match peer.stop.run_until_cancelled(links.local.greet(from, upgrade)).await {
+        self.local.tasks.spawn_for_request_until("accept_live_link", peer.stop.clone(), async move {
+            match links.local.greet(from, upgrade).await {
                 // If the queue is full, the connection closes and the peer dials again.
-                Some(Ok(connection)) => drop(peer.accepted.try_send(connection)),
-                Some(Err(error)) => {
+                Ok(connection) => drop(peer.accepted.try_send(connection)),
+                Err(error) => {
                     tracing::debug!(peer = %from, error = chain(&error), "cannot accept a live link");
                 }
-                None => (),
             }
         });
         Ok(())

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use chassis::jobs::Job;
-use erased::{SpawnErased as _, join_all};
+use erased::join_all;
 use messaging::cleaner::{Pass, PassOptions, Policy, Rewritten, Step, StepError};
 use messaging::partition::PartitionReply;
 
@@ -76,7 +76,7 @@ impl<'a> PassRunner<'a> {
                 let outcome = charged.pass.execute::<StoredRecords>(step, stamp, allowance);
                 (charged, outcome)
             };
-            let executing = ctx.node().tasks.spawn_blocking_erased(execute);
+            let executing = runtime::spawn_blocking("clean_partition", execute);
             let (advanced, outcome) = executing.await.map_err(|_| LogError::Stopped)?;
             charged = advanced;
             match outcome {

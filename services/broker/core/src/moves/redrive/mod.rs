@@ -116,14 +116,13 @@ impl Op<Arc<StorageLimiter>> for Redrive {
             return self.execute(ctx, limiter, Steps::default()).await;
         };
         let lock = ctx.handle.route.redrive_lock.clone().lock_owned().await;
-        let tasks = ctx.node().tasks.clone();
         let attempt = async move {
             let _lock = lock;
             let steps = Steps::resume(&ctx, request).await?;
             self.execute(ctx, limiter, steps).await
         };
         // A client that disconnects must not interrupt a batch, which its retry would not count.
-        let outcome = tasks.spawn(Box::pin(attempt).with_current_context()).await;
+        let outcome = runtime::spawn("redrive", Box::pin(attempt).with_current_context()).await;
         outcome.map_err(|_| LogError::Indeterminate)?
     }
 }

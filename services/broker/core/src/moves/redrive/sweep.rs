@@ -58,8 +58,8 @@ pub(crate) async fn advance(
             }
             NextMove::Idle => break,
             NextMove::Wait(due) => {
-                tokio::time::sleep(Duration::from_millis(due.saturating_sub(ctx.node().now_ms())))
-                    .await;
+                let remaining_ms = due.saturating_sub(ctx.node().now_ms()).max(1);
+                tokio::time::sleep(Duration::from_millis(remaining_ms)).await;
                 continue;
             }
             NextMove::Batch(batch) => batch,

@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use consensus::GroupId;
-use erased::SpawnErased as _;
 use mutex::Mutex;
+use runtime::Spawn as _;
 use tokio::sync::watch;
 
 use crate::directory::PartitionHandle;
@@ -66,7 +66,7 @@ impl Fanout {
         tails.insert(id, tail.clone());
 
         let follow = tail::run(self.clone(), partition.clone(), tail.clone());
-        self.router.node.tasks.spawn_erased(follow);
+        self.router.node.tasks.spawn_essential("tail_partition", follow);
         (tail, changes)
     }
 

@@ -28,11 +28,9 @@ impl Client {
         }
         let data_dir = &self.server.data_dir;
         let mut result = DescribeLogDirsResult::default().log_dir(data_dir.display().to_string());
-        if let Ok(disk) = rustix::fs::statvfs(data_dir) {
-            let bytes =
-                |blocks: u64| blocks.saturating_mul(disk.f_frsize).try_into().unwrap_or(i64::MAX);
-            result.total_bytes = bytes(disk.f_blocks);
-            result.usable_bytes = bytes(disk.f_bavail);
+        if let Ok(disk) = storage::internal::disk_space(data_dir) {
+            result.total_bytes = disk.total.try_into().unwrap_or(i64::MAX);
+            result.usable_bytes = disk.available.try_into().unwrap_or(i64::MAX);
         }
         let selection = Selection::new(request.topics.as_deref(), |topic| {
             (topic.topic.as_str(), topic.partitions.as_slice())
