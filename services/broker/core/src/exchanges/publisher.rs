@@ -70,11 +70,7 @@ impl Publisher {
             }
         }
         *backlog = Some(vec![ticket]);
-        shared
-            .exchanges
-            .node
-            .tasks
-            .spawn_for_request("route_backlog", shared.clone().route_backlog());
+        runtime::spawn("route_backlog", shared.clone().route_backlog());
         confirmation
     }
 
