@@ -1,6 +1,7 @@
 //! The composition of the broker's features, through which every protocol reaches the core.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use chassis::Context;
@@ -181,6 +182,7 @@ fn new_router(context: &Context<Settings>, member: &Member, activity: Activity) 
         entry_cache: EntryCache::default(),
         catalog: member.catalog.clone(),
         directory: watch::Sender::new(Arc::default()),
+        common_version: AtomicU32::new(0),
         behind: watch::Sender::new(None),
         clock: context.clock.clone(),
         time: member.time.clone(),

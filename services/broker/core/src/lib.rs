@@ -56,6 +56,7 @@
 //! - `storage`: the state machines, and reads of messages from the WAL.
 //! - `trace`: messaging spans.
 //! - `encoding`: incoming messages, CloudEvents, Kafka and AMQP messages, JSON payloads and timestamps.
+//! - `features`: the features that wait until every broker supports them.
 //! - `error`: the shared error types and their problem codes.
 //! - `config`: the settings.
 //! - `losses`: the notices about messages that were lost without an error to their publisher.
@@ -84,6 +85,7 @@ pub mod directory;
 pub mod encoding;
 pub mod error;
 pub mod exchanges;
+pub mod features;
 pub mod handlers;
 pub mod idempotency;
 pub mod live;

@@ -3,6 +3,7 @@
 //! This is infrastructure that every feature needs. It holds no state of any feature.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +25,7 @@ use crate::directory::Directory;
 use crate::encoding::timestamp::rfc3339;
 use crate::error::{AdminError, LogError, NotFound};
 use crate::losses::RecentLosses;
+use crate::features::Feature;
 use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
@@ -55,6 +57,8 @@ pub struct Node {
     pub(crate) directory: watch::Sender<Arc<Directory>>,
     /// The reason that the directory lags behind the catalog, while it does.
     pub(crate) behind: watch::Sender<Option<String>>,
+    /// An entry version that every broker is known to support.
+    pub(crate) common_version: AtomicU32,
     /// The local clock, for timeouts and metrics.
     pub clock: Clock,
     /// Cluster time, with which commands are stamped.
@@ -140,17 +144,43 @@ impl Node {
         })
     }
 
-    /// Fails unless every broker has announced this command version. The catalog then admits no older
-    /// broker again.
+    /// Fails unless every broker supports the feature.
     #[boxed]
-    pub async fn require_version(&self, version: u8) -> Result<(), AdminError> {
-        require_version(&self.local_catalog().await?, version)
+    pub async fn require(&self, feature: Feature) -> Result<(), AdminError> {
+        if self.supports(feature).await {
+            return Ok(());
+        }
+        feature.check(&self.current_catalog().await?)
     }
 
-    /// Returns true if every broker is known to support this command version, which is then permanent.
-    pub(crate) async fn supports(&self, version: u8) -> bool {
-        // A catalog that lags may not list every broker yet.
-        self.directory().check_caught_up().is_ok() && self.require_version(version).await.is_ok()
+    /// Returns a catalog on which a request may be rejected for lack of the feature. It needs a read
+    /// barrier only while the feature is not known to be supported.
+    pub(crate) async fn catalog_for(&self, feature: Feature) -> Result<Catalog, QueryError> {
+        let local = self.local_catalog().await?;
+        if feature.is_in(local.min_version()) {
+            return Ok(local);
+        }
+        self.catalog.query(|machine| machine.state.clone()).await
+    }
+
+    /// Returns true if this broker has learned that every broker supports the feature.
+    pub async fn supports(&self, feature: Feature) -> bool {
+        self.try_supports(feature).await.unwrap_or(false)
+    }
+
+    /// Like [`Self::supports`], but fails if the local catalog cannot be read.
+    pub(crate) async fn try_supports(&self, feature: Feature) -> Result<bool, QueryError> {
+        if feature.is_in(self.common_version.load(Ordering::Relaxed)) {
+            return Ok(true);
+        }
+        Ok(feature.is_in(self.read_common_version().await?))
+    }
+
+    #[boxed]
+    async fn read_common_version(&self) -> Result<u32, QueryError> {
+        let version = self.catalog.local(|machine| machine.state.min_version()).await?;
+        self.common_version.fetch_max(version, Ordering::Relaxed);
+        Ok(version)
     }
 
     /// Commits a cluster management command to the catalog, even if the disk is full.
@@ -176,14 +206,5 @@ impl Node {
     /// Encodes a command without records as a log entry, stamped with the current time.
     pub fn payload(&self, command: &impl frame::Command) -> Bytes {
         frame::encode(self.now_ms(), command, &Records::default())
-    }
-}
-
-/// See [`Node::require_version`].
-pub fn require_version(catalog: &Catalog, version: u8) -> Result<(), AdminError> {
-    let mut brokers = catalog.brokers().values().map(|broker| &broker.announced);
-    match brokers.find(|broker| broker.version < u32::from(version)) {
-        Some(outdated) => Err(AdminError::Outdated { broker: outdated.name.clone() }),
-        None => Ok(()),
     }
 }

@@ -1,6 +1,6 @@
 //! The features of the cluster (KIP-584). Each is finalized once every broker supports it.
 
-use std::sync::atomic::Ordering;
+use broker_core::features::Feature as BrokerFeature;
 
 use crate::client::Client;
 
@@ -9,16 +9,17 @@ use crate::client::Client;
 pub(crate) struct Feature {
     pub(crate) name: &'static str,
     pub(crate) level: i16,
-    /// The entry version that the level needs on all brokers.
-    entry_version: u8,
+    /// What the level needs on all brokers.
+    needs: BrokerFeature,
 }
 
 impl Feature {
     /// The consumer protocol of KIP-848.
-    const GROUPS: Self = Self { name: "group.version", level: 1, entry_version: 11 };
+    const GROUPS: Self =
+        Self { name: "group.version", level: 1, needs: BrokerFeature::ConsumerProtocol };
     /// The transaction protocol of KIP-890.
     pub(crate) const TRANSACTIONS: Self =
-        Self { name: "transaction.version", level: 2, entry_version: 14 };
+        Self { name: "transaction.version", level: 2, needs: BrokerFeature::TransactionEpochs };
     pub(crate) const ALL: [Self; 2] = [Self::GROUPS, Self::TRANSACTIONS];
 }
 
@@ -33,16 +34,6 @@ impl Client {
 
     /// Returns true if this broker knows that all brokers support the feature, which is permanent.
     pub(crate) async fn is_finalized(&self, feature: Feature) -> bool {
-        let known = &self.server.common_entry_version;
-        if known.load(Ordering::Relaxed) >= feature.entry_version {
-            return true;
-        }
-        let node = &self.broker().node;
-        let is_supported = node.complete_directory().is_ok()
-            && node.require_version(feature.entry_version).await.is_ok();
-        if is_supported {
-            known.fetch_max(feature.entry_version, Ordering::Relaxed);
-        }
-        is_supported
+        self.broker().node.supports(feature.needs).await
     }
 }

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
 
 use broker_core::Broker;
 use broker_core::config::Settings;
@@ -26,8 +25,6 @@ pub(crate) struct Server {
     pub(crate) cluster_id: String,
     /// An absolute path.
     pub(crate) data_dir: PathBuf,
-    /// An entry version that every broker is known to support.
-    pub(crate) common_entry_version: AtomicU8,
     /// The cluster time at which this broker started.
     pub(crate) started_ms: Millis,
     pub(crate) producer_ids: ProducerIds,
@@ -56,7 +53,6 @@ impl Server {
             settings: settings.clone(),
             cluster_id: format!("quartet-{:x}", context.config.cluster.members.id()),
             data_dir: std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.clone()),
-            common_entry_version: AtomicU8::new(0),
             started_ms: broker.node.now_ms(),
             producer_ids: ProducerIds::new(),
             tokens: context.token_verifier(),

@@ -18,11 +18,9 @@ use serde::{Deserialize, Serialize};
 use super::sequencer::replaced;
 use super::{CatalogAdmin, await_dead_letters, incomplete};
 use crate::error::{AdminError, LogError, MessageError, Rejection};
-use crate::node::require_version;
+use crate::features::Feature;
 use crate::route::{OnFullDisk, OpKind, PeerRequest, retryable_if_upgraded};
 
-/// The first command version whose brokers execute a [`GuardedWrite`].
-const VERSION: u8 = 14;
 /// Maximum time to wait for the entry that has made an attempt fail.
 const OVERTAKEN_WAIT: Duration = Duration::from_millis(250);
 
@@ -93,7 +91,7 @@ impl CatalogAdmin {
         payload: Bytes,
         on_full_disk: OnFullDisk,
     ) -> Result<(), AdminError> {
-        require_version(&read.catalog, VERSION)?;
+        Feature::GuardedWrites.check(&read.catalog)?;
         let _permit = self.permits.try_acquire().map_err(|_| AdminError::Overloaded)?;
         let reclaims_space = on_full_disk == OnFullDisk::Allow;
         let write = GuardedWrite { payload, after: read.index.0, reclaims_space };

@@ -31,7 +31,8 @@ use tokio::sync::{RwLock, Semaphore};
 
 use crate::directory::is_coordinator_topic;
 use crate::error::{AdminError, LogError, MessageError, Rejection};
-use crate::node::{Node, require_version};
+use crate::features::Feature;
+use crate::node::Node;
 use crate::route::Router;
 use crate::route::scatter::is_wide;
 use configure::{ConfigurePartition, ConfigureQueue};
@@ -40,7 +41,7 @@ use sequencer::SettingsVersion;
 
 pub use queue_type::{FIFO_SUFFIX, check_queue_type};
 pub use queues::QueueDefinition;
-pub use topics::{supports_definitions, try_definition};
+pub use topics::try_definition;
 
 pub(crate) use guarded::{CatalogRead, GuardedWrite};
 pub(crate) use queue_deletion::{await_dead_letters, delete_queues, delete_retired, remove_queues};
@@ -174,7 +175,7 @@ impl CatalogAdmin {
             let Ok(_permit) = self.permits.try_acquire() else {
                 return Err(AdminError::Overloaded);
             };
-            let before = self.node.local_catalog().await?;
+            let before = self.node.catalog_for(Feature::KafkaCatalog).await?;
             check_name(&before, &write.command)?;
             self.await_moves(&write.command).await;
             let applied = Box::pin(self.write_catalog(&write)).await;
@@ -212,7 +213,7 @@ impl CatalogAdmin {
     ) -> BoxFuture<'a, Result<Changed, AdminError>> {
         Box::pin(async move {
             let _permit = self.permits.try_acquire().map_err(|_| AdminError::Overloaded)?;
-            self.node.require_version(KafkaCommand::VERSION).await?;
+            self.node.require(Feature::KafkaCatalog).await?;
             let changed =
                 self.node.catalog.propose(command.payload(self.node.now_ms())).await?.reply?;
             let revision = self.node.local_catalog().await?.revision();
@@ -334,7 +335,7 @@ pub fn check_name(catalog: &Catalog, command: &CatalogCommand) -> Result<(), Adm
             invalid(format!("the topic name `{name}` is reserved"))
         }
         PutTopic { name, .. } | PutTopicAs { name, .. } if !name.is_plain() => {
-            require_version(catalog, KafkaCommand::VERSION)
+            Feature::KafkaCatalog.check(catalog)
         }
         _ => Ok(()),
     }

@@ -8,14 +8,14 @@ use consensus::GroupId;
 use futures_util::future::BoxFuture;
 use messaging::catalog::{CatalogCommand, Changed, QueueChange};
 use messaging::ids::Name;
-use messaging::queue::OutboxCommand;
 
 use super::configure::ConfigureQueue;
 use super::pending_moves::MOVE_WAIT;
 use super::{CatalogAdmin, CatalogWrite};
 use crate::directory::QueueHandle;
 use crate::error::AdminError;
-use crate::node::{Node, require_version};
+use crate::features::Feature;
+use crate::node::Node;
 
 impl CatalogAdmin {
     /// Deletes a queue at an operator's request.
@@ -38,7 +38,7 @@ impl CatalogAdmin {
         let Some(queue) = directory.queues.get(name) else { return Ok(None) };
         let must_retire = queue.has_dead_letter_target()
             && !queue.is_retired()
-            && self.node.supports(OutboxCommand::VERSION).await
+            && self.node.supports(Feature::Outbox).await
             && self.has_quorum(queue).await;
         Ok(must_retire.then(|| queue.id()))
     }
@@ -71,9 +71,10 @@ pub(crate) async fn delete_queues(
 
 /// Commits a change that deletes or retires queues, and waits until the directory shows it.
 pub(crate) async fn remove_queues(node: &Node, change: &QueueChange) -> Result<(), AdminError> {
-    let payload = match require_version(&node.local_catalog().await?, OutboxCommand::VERSION) {
-        Ok(()) => change.retiring_payload(node.now_ms()),
-        Err(_) => change.payload(node.now_ms()),
+    let payload = if node.try_supports(Feature::Outbox).await? {
+        change.retiring_payload(node.now_ms())
+    } else {
+        change.payload(node.now_ms())
     };
     commit_removal(node, payload).await
 }

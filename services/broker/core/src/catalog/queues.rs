@@ -13,7 +13,7 @@ use messaging::queue::QueueOptions;
 
 use super::{CatalogAdmin, check_name, check_queue_type, incomplete};
 use crate::error::{AdminError, Rejection};
-use crate::node::require_version;
+use crate::features::Feature;
 
 /// The complete settings of a queue, apart from those that only the SQS API can set.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ impl QueueDefinition {
             check_name(catalog, &command)?;
             return Ok(frame::encode(now, &command, &Records::default()));
         }
-        require_version(catalog, QueueOptions::VERSION)?;
+        Feature::QueueOptions.check(catalog)?;
         let config = Box::new(config);
         let options = Arc::new(options.clone());
         Ok(QueueChange::Put { name, seen, config, options, notes, copies }.payload(now))

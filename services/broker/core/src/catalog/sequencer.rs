@@ -28,11 +28,9 @@ use tokio::sync::watch;
 
 use super::CatalogAdmin;
 use crate::error::{AdminError, LogError, MessageError, Rejection};
+use crate::features::Feature;
 use crate::node::Node;
 use crate::route::{OnFullDisk, OpKind, PeerRequest, propose_leading};
-
-/// The first command version whose brokers use the sequencer. No log entry has this version.
-const VERSION: u32 = 5;
 
 /// Maximum time to wait for a reachable catalog leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -199,7 +197,9 @@ impl CatalogAdmin {
             return self.propose_directly(write).await;
         }
         match self.outdated_member().await? {
-            Some(broker) if write.expected.is_some() => Err(AdminError::Outdated { broker }),
+            Some(broker) if write.expected.is_some() => {
+                Err(Feature::SequencedChanges.missing_on(broker))
+            }
             Some(_) => self.propose_directly(write).await,
             None => match self.send_to_leader(write).await {
                 Ok(WriteReply::Applied(applied)) => Ok(applied),
@@ -220,7 +220,8 @@ impl CatalogAdmin {
             catalog.propose(payload).await
         };
         if let Err(ProposeError::Outdated { member }) = proposed {
-            return Err(AdminError::Outdated { broker: self.router.name_of(member) });
+            let broker = self.router.name_of(member);
+            return Err(AdminError::Outdated { broker, feature: "this request" });
         }
         let changed = proposed?.reply?;
         let revision = catalog.local(|machine| machine.state.revision()).await?;
@@ -231,8 +232,9 @@ impl CatalogAdmin {
     async fn outdated_member(&self) -> Result<Option<String>, AdminError> {
         let members = self.node.groups.members(CATALOG).list().await?.members;
         let mut others = members.into_iter().filter(|member| member.node != self.node.id());
-        let outdated =
-            others.find(|member| !member.info.is_awaited && member.info.commands < VERSION);
+        let outdated = others.find(|member| {
+            !member.info.is_awaited && !Feature::SequencedChanges.is_in(member.info.commands)
+        });
         Ok(outdated.map(|member| member.info.name))
     }
 

@@ -13,15 +13,10 @@ use super::sequencer::SettingsVersion;
 use super::{CatalogAdmin, CatalogWrite, MAX_PENDING_CHANGES, check_name, incomplete};
 use crate::directory::kafka_topic_id;
 use crate::error::{AdminError, NotFound};
-use crate::node::require_version;
+use crate::features::Feature;
 
 /// An attempt fails only if another change of the same topic succeeds.
 const MAX_ATTEMPTS: usize = MAX_PENDING_CHANGES;
-
-/// Returns true if every broker supports topic definitions.
-pub fn supports_definitions(catalog: &Catalog) -> bool {
-    require_version(catalog, TopicDefinition::VERSION).is_ok()
-}
 
 /// Applies a definition to a private copy of the catalog, with all checks of a real change.
 pub fn try_definition(
@@ -32,10 +27,10 @@ pub fn try_definition(
     let mut changed_catalog = catalog.clone();
     let changed = changed_catalog.apply(&definition.payload(catalog.now()))?;
     if !definition.fits_earlier_commands(catalog) {
-        require_version(catalog, TopicDefinition::VERSION)?;
+        Feature::TopicDefinitions.check(catalog)?;
     }
     if definition.key_hash != KeyHash::Fnv {
-        require_version(catalog, KafkaCommand::VERSION)?;
+        Feature::KafkaCatalog.check(catalog)?;
     }
     *catalog = changed_catalog;
     Ok(changed)
@@ -78,7 +73,7 @@ impl CatalogAdmin {
     ) -> BoxFuture<'a, Result<Changed, AdminError>> {
         Box::pin(async move {
             let changed = try_definition(&mut catalog.clone(), definition)?;
-            if !supports_definitions(catalog) {
+            if !Feature::TopicDefinitions.is_supported(catalog) {
                 return self.commit_earlier_command(catalog, definition).await;
             }
             let _permit = self.permits.try_acquire().map_err(|_| AdminError::Overloaded)?;
@@ -145,7 +140,7 @@ impl CatalogAdmin {
         Box::pin(async move {
             let catalog = self.node.current_catalog().await?;
             // The catalog leader of an earlier release rejects every conditional deletion.
-            if supports_definitions(&catalog) {
+            if Feature::TopicDefinitions.is_supported(&catalog) {
                 self.update(delete).await
             } else {
                 self.change(delete(&catalog)?).await

@@ -8,11 +8,12 @@
 use messaging::extension::ExtensionCommand;
 use messaging::frame::Records;
 use messaging::ids::Millis;
-use messaging::partition::{AppendBatch, Partition};
+use messaging::partition::Partition;
 use raft_node::ProposeError;
 
 use crate::directory::{PartitionHandle, is_coordinator_topic};
 use crate::error::MessageError;
+use crate::features::Feature;
 use crate::route::{GroupHandle, OnFullDisk, OpContext, propose_leading};
 
 /// Interval between attempts in a cluster of mixed versions.
@@ -53,7 +54,7 @@ pub(crate) async fn propose_log_state(
     }
     let now = node.now_ms();
     // A topic has Kafka's rules only if every broker supports them.
-    if !follows_kafka_rules && !node.supports(AppendBatch::VERSION).await {
+    if !follows_kafka_rules && !node.supports(Feature::StoredBatches).await {
         return Ok(Some(now + RETRY_DELAY_MS));
     }
     let payload = Partition::log_upgrade(now, follows_kafka_rules);

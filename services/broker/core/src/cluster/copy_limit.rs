@@ -11,6 +11,7 @@ use runtime::Spawn as _;
 use super::ClusterAdmin;
 use crate::config::Settings;
 use crate::error::AdminError;
+use crate::features::Feature;
 use crate::node::Node;
 
 impl ClusterAdmin {
@@ -28,7 +29,7 @@ impl ClusterAdmin {
         let node = &self.node;
         // A request that changes nothing also succeeds during a rolling upgrade.
         if node.current_catalog().await?.copy_limit() != mib_per_second {
-            node.require_version(Catalog::COPY_LIMIT_VERSION).await?;
+            node.require(Feature::CopyLimit).await?;
             let payload = Catalog::copy_limit_payload(node.now_ms(), mib_per_second);
             node.catalog.propose_freeing(payload).await?.reply?;
         }

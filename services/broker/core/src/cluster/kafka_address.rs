@@ -14,6 +14,7 @@ use messaging::catalog::KafkaCommand;
 use super::ClusterAdmin;
 use crate::directory::{BrokerView, KafkaAddress, NamedKafkaAddresses};
 use crate::error::{AdminError, MessageError};
+use crate::features::Feature;
 use crate::node::Node;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -83,7 +84,7 @@ async fn try_register(node: &Node, addresses: &KafkaAddresses) -> Result<(), Adm
     if is_up_to_date {
         return Ok(());
     }
-    node.require_version(KafkaCommand::VERSION).await?;
+    node.require(Feature::KafkaCatalog).await?;
     let command = KafkaCommand::Advertise { node: node.id(), address };
     node.catalog.propose_freeing(command.payload(node.now_ms())).await?.reply?;
     Ok(())

@@ -9,7 +9,6 @@ mod topics;
 mod transactions;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use erased::boxed;
 use futures_util::future::BoxFuture;
@@ -26,12 +25,9 @@ use crate::config::ConsumerGroupSettings;
 use crate::coordinator::{self, CoordinatorTopic};
 use crate::directory::{GROUPS_TOPIC, PartitionHandle};
 use crate::error::{AdminError, LogError, MessageError};
-use crate::node::require_version;
+use crate::features::Feature;
 use crate::route::served_by::ServedBy;
 use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
-
-/// The entry version of the brokers that know all requests and stored records of the coordinator.
-const CONSUMER_PROTOCOL_VERSION: u8 = 11;
 
 /// The running group coordinators of this broker.
 pub(crate) type Shards = coordinator::Shards<shard::GroupShard>;
@@ -42,8 +38,6 @@ pub struct ConsumerGroups {
     router: Arc<Router>,
     topic: CoordinatorTopic,
     pub(crate) shards: Arc<Shards>,
-    /// Set once every broker supports [`CONSUMER_PROTOCOL_VERSION`], which is final.
-    is_upgraded: Arc<AtomicBool>,
 }
 
 impl ConsumerGroups {
@@ -54,7 +48,7 @@ impl ConsumerGroups {
     ) -> Self {
         let topic = CoordinatorTopic::new(GROUPS_TOPIC, &router.node, catalog);
         let shards = Arc::new(Shards::new(*settings));
-        Self { router: router.clone(), topic, shards, is_upgraded: Arc::default() }
+        Self { router: router.clone(), topic, shards }
     }
 
     /// Returns the partitions of the internal topic. There are none before the first group.
@@ -112,15 +106,9 @@ impl ConsumerGroups {
         })
     }
 
-    /// Returns true if this broker has learned that all brokers run the current release.
+    /// Returns true if this broker has learned that all brokers know every request and stored record.
     async fn is_upgraded(&self) -> Result<bool, MessageError> {
-        if self.is_upgraded.load(Ordering::Relaxed) {
-            return Ok(true);
-        }
-        let catalog = self.router.node.local_catalog().await?;
-        let is_upgraded = require_version(&catalog, CONSUMER_PROTOCOL_VERSION).is_ok();
-        self.is_upgraded.fetch_or(is_upgraded, Ordering::Relaxed);
-        Ok(is_upgraded)
+        Ok(self.router.node.try_supports(Feature::ConsumerProtocol).await?)
     }
 
     /// Returns the request in a form that every broker can decode, if it has one.
@@ -135,8 +123,8 @@ impl ConsumerGroups {
             return Ok(Some(reduced));
         }
         // The rejection ends a client, so it must not rest on a catalog that lags.
-        self.router.node.current_directory().await?;
-        Ok(self.is_upgraded().await?.then_some(request))
+        let catalog = self.router.node.catalog_for(Feature::ConsumerProtocol).await?;
+        Ok(Feature::ConsumerProtocol.is_supported(&catalog).then_some(request))
     }
 
     /// Returns the name and the protocol type of each group of one partition.

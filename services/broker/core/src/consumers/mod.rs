@@ -25,7 +25,7 @@ pub(crate) mod ops;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::problem::Code;
@@ -40,14 +40,12 @@ use runtime::Spawn as _;
 
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
+use crate::features::Feature;
 use crate::queues::receive::Job;
 use crate::route::Router;
 use mailbox::Mailbox;
 
 pub use inbox::Inbox;
-
-/// The entry version of the first release whose leaders register consumers.
-const VERSION: u32 = 12;
 
 /// Identifies a consumer on this broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -194,8 +192,6 @@ struct Shared {
     /// The last consumer ID or link generation.
     sequence: AtomicU64,
     links: Mutex<HashMap<GroupId, Arc<Mailbox>>>,
-    /// Set once every broker is known to support consumers.
-    is_supported: AtomicBool,
 }
 
 impl Consumers {
@@ -206,7 +202,6 @@ impl Consumers {
             run: rand::random(),
             sequence: AtomicU64::new(0),
             links: Mutex::default(),
-            is_supported: AtomicBool::new(false),
         }))
     }
 
@@ -247,18 +242,15 @@ impl Shared {
 
     /// Fails while a broker of an older release could become the leader of a queue.
     async fn check_supported(&self) -> Result<(), MessageError> {
-        if self.is_supported.load(Ordering::Relaxed) {
+        let node = &self.router.node;
+        if node.supports(Feature::Consumers).await {
             return Ok(());
         }
-        let node = &self.router.node;
-        node.directory().check_caught_up()?;
-        let catalog = node.local_catalog().await?;
-        let mut brokers = catalog.brokers().iter();
-        if let Some((member, _)) = brokers.find(|(_, broker)| broker.announced.version < VERSION) {
-            return Err(LogError::Outdated { member: *member }.into());
+        let catalog = Box::pin(node.catalog_for(Feature::Consumers)).await?;
+        match Feature::Consumers.outdated_broker(&catalog) {
+            Some((member, _)) => Err(LogError::Outdated { member }.into()),
+            None => Ok(()),
         }
-        self.is_supported.store(true, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Returns the mailbox of a queue's link. The link runs while any reference to it exists.

@@ -33,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::BatchAdmission;
 use crate::error::{MessageError, NotFound};
+use crate::features::Feature;
 use crate::metrics::Destination;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
@@ -241,6 +242,11 @@ impl Directory {
     /// irreversible action that a missing resource triggers.
     pub fn check_caught_up(&self) -> Result<(), NotFound> {
         if self.caught_up.is_set() { Ok(()) } else { Err(NotFound::NotCaughtUp) }
+    }
+
+    /// Returns true if every broker supported the feature at this revision.
+    pub(crate) const fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.min_version)
     }
 
     pub fn topic(&self, name: &Name) -> Result<Arc<TopicHandle>, NotFound> {

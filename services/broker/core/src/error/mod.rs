@@ -177,10 +177,10 @@ pub enum AdminError {
     Stale,
     /// A member of the cluster does not support the request.
     #[error(
-        "broker `{broker}` runs an older release that does not support this request; upgrade it \
-         and retry"
+        "broker `{broker}` runs an older release that does not support {feature}; upgrade it and \
+         retry"
     )]
-    Outdated { broker: String },
+    Outdated { broker: String, feature: &'static str },
     /// A membership change failed.
     #[error(transparent)]
     Member(#[from] MemberError),

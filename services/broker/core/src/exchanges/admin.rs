@@ -15,7 +15,7 @@ use raft_node::ProposeError;
 use super::Exchanges;
 use crate::directory::{INTERNAL_QUEUES, is_coordinator_topic};
 use crate::error::{AdminError, LogError};
-use crate::node::require_version;
+use crate::features::Feature;
 
 /// An attempt fails only if a concurrent change makes the command invalid, and the next attempt
 /// normally reports the reason.
@@ -65,7 +65,7 @@ pub fn check_command(
     }
     let changed = catalog.check_routing(command)?;
     if changed != Changed::Unchanged {
-        require_version(catalog, routing::VERSION)?;
+        Feature::Exchanges.check(catalog)?;
     }
     Ok(changed)
 }
@@ -132,7 +132,7 @@ impl Exchanges {
                 self.node.local_catalog().await.map_err(|error| incomplete(error.into()))?;
             // Without an effect, the command may repeat a change that is still spreading. A broker of
             // an older release cannot take part, but then no such change exists.
-            if require_version(&catalog, routing::VERSION).is_ok() {
+            if Feature::Exchanges.is_supported(&catalog) {
                 self.freshness.spread(&catalog).await.map_err(incomplete)?;
             }
             Ok(changed)

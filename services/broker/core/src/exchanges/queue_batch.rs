@@ -7,7 +7,6 @@ use messaging::ids::Name;
 use messaging::queue::{
     BatchSequence, LengthOverflow, Outgoing, QueueCommand, SendRejection, SendReply,
 };
-use messaging::routing;
 
 use super::Exchanges;
 use super::batcher::{PendingCopy, drop_unbound, finish, finish_stored, finish_where};
@@ -15,6 +14,7 @@ use super::direct::Position;
 use super::ticket::Outcome;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError, NotFound};
+use crate::features::Feature;
 use crate::queues::send;
 use crate::route::Deduplication;
 
@@ -76,7 +76,7 @@ impl Exchanges {
             self.storage_limiter.admit_to_queue(&queue.name, records.len()).await?;
 
         let now = self.node.now_ms();
-        let is_numbered = self.node.directory().min_version >= u32::from(routing::VERSION);
+        let is_numbered = self.node.directory().supports(Feature::NumberedBatches);
         let payload = if is_numbered {
             let number = self.batchers.next_number();
             let sequence = BatchSequence::new(self.node.id().0, self.batchers.run, number);

@@ -9,7 +9,7 @@ use messaging::routing::RoutingCommand;
 use crate::broker::Broker;
 use crate::catalog::{CatalogRead, check_name};
 use crate::error::{AdminError, LogError};
-use crate::node::require_version;
+use crate::features::Feature;
 use crate::route::OnFullDisk;
 use crate::{exchanges, live};
 
@@ -48,8 +48,8 @@ impl Command {
             Self::Catalog(command) => check_name(catalog, command)?,
             Self::Routing(command) => _ = exchanges::check_command(catalog, command)?,
             Self::Capture(command) => _ = live::capture::check_command(catalog, command)?,
-            Self::StorageLimit(_) => require_version(catalog, StorageLimitCommand::VERSION)?,
-            Self::CopyLimit(_) => require_version(catalog, Catalog::COPY_LIMIT_VERSION)?,
+            Self::StorageLimit(_) => Feature::StorageLimits.check(catalog)?,
+            Self::CopyLimit(_) => Feature::CopyLimit.check(catalog)?,
         }
         Ok(catalog.apply(&self.payload(broker)).map_err(AdminError::Catalog)?)
     }

@@ -29,6 +29,7 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
 use crate::error::{LogError, MessageError};
+use crate::features::Feature;
 use crate::node::Node;
 use crate::route::retryable_if_upgraded;
 use crate::storage::state_machine::CatalogMachine;
@@ -182,7 +183,7 @@ impl Idempotency {
     ) -> Result<Option<RequestId>, MessageError> {
         let Some(request) = request else { return Ok(None) };
         // The local catalog may lag behind an upgrade, but the version never decreases.
-        let is_supported = self.node.require_version(RequestId::VERSION).await.is_ok()
+        let is_supported = self.node.supports(Feature::RequestIds).await
             || self.lookup(request.response_id()).await?.is_supported;
         if !is_supported {
             tracing::warn!("cannot honour an Idempotency-Key while a broker runs an older release");
@@ -196,7 +197,7 @@ impl Idempotency {
             let now = self.node.now_ms();
             let query = move |machine: &CatalogMachine| Lookup {
                 stored: machine.state.request_values().get(id, now).cloned(),
-                is_supported: machine.state.min_version() >= u32::from(RequestId::VERSION),
+                is_supported: Feature::RequestIds.is_in(machine.state.min_version()),
             };
             let mut lookup = self.node.catalog.query(query).await.map_err(in_catalog)?;
             if lookup.stored.is_none() {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::encoding::message::{NewJob, NewMessage};
+use crate::features::Feature;
 use crate::node::Node;
 
 /// The attributes in which tracing libraries propagate their context, which differs between attempts.
@@ -62,9 +63,9 @@ impl PublishKey {
     }
 }
 
-/// Returns true if every broker supports [`dedup::VERSION`].
+/// Returns true if every broker supports [`Feature::RequestDigests`].
 pub(crate) fn compares_whole_requests(node: &Node) -> bool {
-    node.directory().min_version >= u32::from(dedup::VERSION)
+    node.directory().supports(Feature::RequestDigests)
 }
 
 /// Builds the log entry of a publish or send. `encode` encodes it with the stored form of `key`.

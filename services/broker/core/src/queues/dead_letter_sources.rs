@@ -11,11 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::Queues;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::MessageError;
+use crate::features::Feature;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::QueueMachine;
-
-/// The version from which brokers serve a [`SourcesQuery`].
-const QUERY_VERSION: u32 = 14;
 
 /// Returns the queues and topics whose settings can send dead letters to `queue`.
 pub(super) fn configured_sources(directory: &Directory, queue: &Name) -> Vec<Name> {
@@ -69,7 +67,7 @@ impl Queues {
     /// broker runs an older release.
     pub(super) async fn stored_sources(&self, queue: &Name) -> Result<Vec<Name>, MessageError> {
         let directory = self.node.directory();
-        if directory.min_version < QUERY_VERSION {
+        if !directory.supports(Feature::DeadLetterSources) {
             return Ok(Vec::new());
         }
         let sources = self.router.run(&directory.queue(queue)?, SourcesQuery).await?;

@@ -4,6 +4,7 @@ use messaging::queue::OutboxCommand;
 
 use crate::directory::QueueHandle;
 use crate::error::LogError;
+use crate::features::Feature;
 use crate::route::{OnFullDisk, OpContext, propose_leading};
 use crate::storage::state_machine::QueueMachine;
 
@@ -13,7 +14,7 @@ pub(crate) const MAX_PER_ENTRY: usize = 1_000;
 /// Returns true if the queue has a destination for dead letters, and every broker supports the outbox.
 pub(crate) fn is_used(ctx: &OpContext<QueueHandle>) -> bool {
     let directory = ctx.node().directory();
-    directory.min_version >= u32::from(OutboxCommand::VERSION)
+    directory.supports(Feature::Outbox)
         && directory
             .hosted_queue(ctx.group.id())
             .is_some_and(|queue| queue.has_dead_letter_target())

@@ -36,15 +36,11 @@ impl Queues {
     }
 }
 
-/// The last message of a page. Only brokers of [`Self::VERSION`] continue after it.
+/// The last message of a page. Continuing after it needs `Feature::PeekPaging`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct PeekPosition {
     pub priority: u8,
     pub id: MessageId,
-}
-
-impl PeekPosition {
-    pub const VERSION: u8 = 8;
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -7,7 +7,6 @@ use consensus::Term;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use messaging::frame;
-use messaging::ids::RequestId;
 use raft_node::{Group, ProposeError, StateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,6 +15,7 @@ use super::served_by::Recorder;
 use super::{GroupHandle, Op, OpContext, OpKind, Router, RunsOn};
 use crate::directory::{PartitionHandle, QueueHandle, RouteTarget, StreamsHandle};
 use crate::error::{LogError, MessageError};
+use crate::features::Feature;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 /// The treatment of a command while the disk is full.
@@ -51,7 +51,7 @@ pub(crate) async fn propose_leading<M: StateMachine>(
 /// later only after every broker has announced it, so the Raft membership can only lag behind that briefly.
 pub(crate) fn retryable_if_upgraded(error: ProposeError, version: u32) -> ProposeError {
     match error {
-        ProposeError::Outdated { .. } if version >= u32::from(RequestId::VERSION) => {
+        ProposeError::Outdated { .. } if Feature::RequestIds.is_in(version) => {
             ProposeError::NotLeader { leader: None }
         }
         other => other,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use messaging::catalog::{CatalogRejection, MAX_REPLICAS};
 use messaging::ids::{InvalidExtendedName, Name};
-use messaging::queue::{Declaration, Inequivalence, InvalidArgument, QueueOptions};
+use messaging::queue::{Declaration, Inequivalence, InvalidArgument};
 use messaging::routing::Arguments;
 
 use super::{DeleteConditions, SessionId, Sessions};
@@ -13,6 +13,7 @@ use crate::catalog::{QueueDefinition, await_dead_letters, delete_queues};
 use crate::directory::{INTERNAL_QUEUES, QueueHandle};
 use crate::encoding::generated_name;
 use crate::error::{AdminError, MessageError, NotFound};
+use crate::features::Feature;
 use crate::queues::lifetime::{LifetimeReply, LifetimeRequest};
 
 /// The prefix of the names that only the broker assigns, within a namespace.
@@ -174,7 +175,7 @@ impl Sessions {
         conditions: DeleteConditions,
     ) -> BoxFuture<'a, Result<u64, DeclareError>> {
         Box::pin(async move {
-            self.node.require_version(QueueOptions::VERSION).await?;
+            self.node.require(Feature::QueueOptions).await?;
             let Some(queue) = self.find_queue(session, name).await? else { return Ok(0) };
             // The catalog would reject the deletion, and leave the queue sealed.
             if self.node.directory().dead_letter_queues().any(|target| target == name) {
@@ -266,7 +267,8 @@ impl Sessions {
         if !is_allowed {
             return Err(DeclareError::CreationDenied(name.clone()));
         }
-        let catalog = self.node.local_catalog().await.map_err(AdminError::from)?;
+        let catalog =
+            self.node.catalog_for(Feature::QueueOptions).await.map_err(AdminError::from)?;
         if catalog.queues().contains_key(name) {
             return Ok(None);
         }
@@ -292,7 +294,7 @@ impl Sessions {
         queue: Arc<QueueHandle>,
         request: LifetimeRequest,
     ) -> Result<Option<QueueStatus>, DeclareError> {
-        self.node.require_version(QueueOptions::VERSION).await?;
+        self.node.require(Feature::QueueOptions).await?;
         match self.router.run(&queue, request).await {
             Ok(LifetimeReply { is_sealed: true, .. }) => {
                 delete_queues(&self.node, vec![(queue.name.clone(), queue.id())]).await?;

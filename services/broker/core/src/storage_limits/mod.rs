@@ -33,6 +33,7 @@ use tokio::sync::OwnedMutexGuard;
 use crate::directory::{INTERNAL_QUEUES, TopicHandle, is_coordinator_topic};
 use crate::encoding::generated_name::owner_prefix;
 use crate::error::{AdminError, MessageError};
+use crate::features::Feature;
 use crate::route::{Router, retryable_if_upgraded};
 use account::{Account, Decision};
 use usage::{GroupSizes, Scope};
@@ -301,10 +302,10 @@ impl StorageLimiter {
     #[boxed]
     pub async fn change(&self, command: &StorageLimitCommand) -> Result<Changed, AdminError> {
         let node = &self.router.node;
-        node.require_version(StorageLimitCommand::VERSION).await?;
+        node.require(Feature::StorageLimits).await?;
         // Accepted on a full disk, where a limit keeps a client from filling it again.
         let applied = node.catalog.propose_freeing(command.payload(node.now_ms())).await;
-        let version = StorageLimitCommand::VERSION.into();
+        let version = Feature::StorageLimits.version().into();
         let applied = applied.map_err(|error| retryable_if_upgraded(error, version));
         let changed = applied?.reply?;
         node.wait_for_revision(node.local_catalog().await?.revision()).await?;

@@ -20,13 +20,14 @@ pub(crate) mod transactions;
 pub mod wildcard;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
 use messaging::partition::AppendBatch;
+use telemetry::trace::WithContext as _;
 
 use crate::directory::TopicHandle;
 use crate::error::MessageError;
+use crate::features::Feature;
 use crate::node::Node;
 use crate::route::Router;
 use crate::storage_limits::StorageLimiter;
@@ -41,20 +42,12 @@ pub struct Topics {
     router: Arc<Router>,
     fanout: Arc<Fanout>,
     storage_limiter: Arc<StorageLimiter>,
-    /// Set once [`Self::stores_batches`] has returned true.
-    stores_batches: Arc<AtomicBool>,
 }
 
 impl Topics {
     pub(crate) fn new(router: &Arc<Router>, storage_limiter: Arc<StorageLimiter>) -> Self {
         let fanout = Arc::new(Fanout::new(router));
-        Self {
-            node: router.node.clone(),
-            router: router.clone(),
-            fanout,
-            storage_limiter,
-            stores_batches: Arc::default(),
-        }
+        Self { node: router.node.clone(), router: router.clone(), fanout, storage_limiter }
     }
 
     /// Returns a read of the position in its trace of the message at `offset`, or `None` if the
@@ -78,12 +71,7 @@ impl Topics {
     /// Returns true once every broker can read stored batches. Until then, the broker stores and serves
     /// Kafka's records as 0.2.0 does.
     pub async fn stores_batches(&self) -> bool {
-        if self.stores_batches.load(Ordering::Relaxed) {
-            return true;
-        }
-        let is_supported = Box::pin(self.node.supports(AppendBatch::VERSION)).await;
-        self.stores_batches.fetch_or(is_supported, Ordering::Relaxed);
-        is_supported
+        self.node.supports(Feature::StoredBatches).await
     }
 
     /// Starts the grace period of each partition of the topic that has no reachable leader.

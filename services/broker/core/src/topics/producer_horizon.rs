@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Topics;
 use crate::directory::{PartitionHandle, RouteTarget};
 use crate::error::MessageError;
+use crate::features::Feature;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 
@@ -23,8 +24,7 @@ impl Topics {
         Box::pin(async move {
             // The leader may run a release that cannot report its horizon.
             let is_leader = matches!(partition.route.resolve(), Ok(RouteTarget::Leader { .. }));
-            if !is_leader && self.node.require_version(ProducerHorizonQuery::VERSION).await.is_err()
-            {
+            if !is_leader && !self.node.supports(Feature::ProducerHorizon).await {
                 return Ok(true);
             }
             let horizon_ms = self.router.run(partition, ProducerHorizonQuery).await?;
@@ -37,11 +37,6 @@ impl Topics {
 /// that started later and has written to it. The reply is `None` if it has never lost a producer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ProducerHorizonQuery;
-
-impl ProducerHorizonQuery {
-    /// The first command version whose brokers have this operation.
-    pub(crate) const VERSION: u8 = 10;
-}
 
 impl Op for ProducerHorizonQuery {
     const KIND: OpKind = OpKind::ProducerHorizon;

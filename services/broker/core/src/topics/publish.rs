@@ -23,6 +23,7 @@ use crate::directory::{PartitionHandle, RouteTarget, TopicHandle};
 use crate::encoding::kafka::key_bytes;
 use crate::encoding::message::{Creator, NewMessage};
 use crate::error::{LogError, MessageError, NotFound};
+use crate::features::Feature;
 use crate::idempotency::{PublishKey, ReuseCheck, keyed_payload};
 use crate::route::served_by::ServedBy;
 use crate::route::{Deduplication, OnFullDisk, Propose, ROUTE_TIMEOUT};
@@ -407,7 +408,7 @@ impl Topics {
         partition: &Arc<PartitionHandle>,
         payload: bytes::Bytes,
     ) -> Result<Option<PartitionReply>, MessageError> {
-        if self.node.require_version(cleaner::VERSION).await.is_err() {
+        if self.node.require(Feature::Cleaner).await.is_err() {
             return Ok(None);
         }
         let conversion = cleaner::conversion(self.node.now_ms());

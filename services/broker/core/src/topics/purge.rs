@@ -19,6 +19,7 @@ use super::Topics;
 use crate::catalog::pending_moves::AwaitMoves;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{AdminError, LogError, MessageError};
+use crate::features::Feature;
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading, wire};
 use crate::storage::log::chunks::ChunkReader;
 use crate::storage::state_machine::PartitionMachine;
@@ -45,7 +46,7 @@ impl Topics {
         positions: &'a [(u32, Start)],
     ) -> BoxFuture<'a, Result<Vec<PurgeEnd>, AdminError>> {
         Box::pin(async move {
-            self.node.require_version(Purge::VERSION).await?;
+            self.node.require(Feature::TopicPurge).await?;
             let mut lookups = Vec::with_capacity(positions.len());
             for &(partition, start) in positions {
                 lookups.push(self.purge_end(topic, partition, start));

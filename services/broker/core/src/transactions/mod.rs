@@ -29,15 +29,13 @@ use crate::consumer_groups::ConsumerGroups;
 use crate::coordinator::{self, CoordinatorTopic};
 use crate::directory::{PartitionHandle, TRANSACTIONS_TOPIC};
 use crate::error::{AdminError, LogError, MessageError};
+use crate::features::Feature;
 use crate::route::served_by::ServedBy;
 use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
 use crate::topics::Topics;
 use metrics::TransactionMetrics;
 use participants::{OPEN_TIMEOUT, ParticipantRouter};
 use shard::{ShardContext, TransactionShard};
-
-/// The entry version that introduced transactions.
-const VERSION: u8 = 11;
 
 /// The running transaction coordinators of this broker.
 pub(crate) type Shards = coordinator::Shards<TransactionShard>;
@@ -118,7 +116,7 @@ impl Transactions {
             if let Some(partition) = self.topic.find(id).await? {
                 return Ok(partition);
             }
-            self.router.node.require_version(VERSION).await?;
+            self.router.node.require(Feature::Transactions).await?;
             self.topic.find_or_create(id).await
         })
     }

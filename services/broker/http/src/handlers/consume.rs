@@ -14,6 +14,7 @@ use broker_core::Broker;
 use broker_core::delivery::long_poll::{ReceiveOptions, WaitLimit};
 use broker_core::delivery::settle::SettleAction;
 use broker_core::error::MessageError;
+use broker_core::features::Feature;
 use broker_core::handlers::params::{ExtendedName, RetryHeader};
 use broker_core::queues::access::check_not_exclusive;
 use chassis::connections::{HttpConsumer, Resource};
@@ -24,7 +25,6 @@ use chassis::routing::post;
 use messaging::ack::AckId;
 use messaging::dispatch::Release;
 use messaging::ids::Name;
-use messaging::queue::QueueOptions;
 use runtime::Spawn as _;
 
 use super::params::{QueueParam, SubscriptionParam, TopicParam};
@@ -194,7 +194,7 @@ async fn reject_jobs(
     Path(ExtendedName(queue)): Path<ExtendedName>,
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
-    broker.node.require_version(QueueOptions::VERSION).await?;
+    broker.node.require(Feature::QueueOptions).await?;
     Source::Queue(queue).serve(&broker, request.ack_ids, SettleAction::Reject).await
 }
 

@@ -7,6 +7,7 @@ use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
 use broker_core::delivery::long_poll::WaitLimit;
+use broker_core::features::Feature;
 use broker_core::handlers::params::ExtendedName;
 use broker_core::queues::peek::{PeekPosition, PeekReply, StoredMessage};
 use broker_core::request_reply::ReplyRetention;
@@ -77,7 +78,7 @@ async fn peek(
         }
         None if wait.is_zero() => {
             if after.is_some() {
-                broker.node.require_version(PeekPosition::VERSION).await?;
+                broker.node.require(Feature::PeekPaging).await?;
             }
             broker.queues.peek(&queue, max, after).await?
         }

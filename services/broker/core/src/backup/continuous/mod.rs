@@ -31,6 +31,7 @@ use telemetry::trace::{self, Span};
 
 use super::{BackupError, Backups, SourceError};
 use crate::error::AdminError;
+use crate::features::Feature;
 use cursor::Cursor;
 
 pub use cursor::CursorHead;
@@ -67,7 +68,7 @@ pub enum ArchiveError {
 impl From<AdminError> for ArchiveError {
     fn from(error: AdminError) -> Self {
         match error {
-            AdminError::Outdated { broker } => Self::Outdated(broker),
+            AdminError::Outdated { broker, .. } => Self::Outdated(broker),
             other => Self::Catalog(other),
         }
     }
@@ -147,7 +148,7 @@ impl Backups {
                 self.node.time.make_causal();
                 return Ok(Start::new(SERVICE, history.to_owned(), catalog.ancestors().to_vec()));
             }
-            crate::node::require_version(&catalog, Catalog::HISTORY_VERSION)?;
+            Feature::History.check(&catalog)?;
             let id = format!("{:032x}", rand::random::<u128>());
             let payload = Catalog::history_payload(self.node.now_ms(), &id);
             let proposed = self.node.catalog.propose_freeing(payload).await;

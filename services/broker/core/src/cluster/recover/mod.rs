@@ -23,11 +23,11 @@ use api::broker::{RecoverRequest, RecoveryReport, UnrecoveredGroup};
 use consensus::{GroupId, NodeId};
 use erased::boxed;
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand, Placement};
-use messaging::skip::SkipIds;
 use raft_node::{MemberError, MemberRequest};
 
 use super::ClusterAdmin;
 use crate::error::AdminError;
+use crate::features::Feature;
 use diagnosis::{Diagnosis, Obstacle, ReplicaFinding};
 use reassignment::{GroupError, Reassignment};
 use survey::Survey;
@@ -113,10 +113,10 @@ impl ClusterAdmin {
         let members = self.node.groups.members(CATALOG).list().await?.members;
         let outdated = members.into_iter().find(|member| {
             let remains = member.node != self.node.id() && !lost.contains(&member.node);
-            remains && !member.info.is_awaited && member.info.commands < SkipIds::VERSION.into()
+            remains && !member.info.is_awaited && !Feature::SkippedIds.is_in(member.info.commands)
         });
         match outdated {
-            Some(member) => Err(AdminError::Outdated { broker: member.info.name }),
+            Some(member) => Err(Feature::SkippedIds.missing_on(member.info.name)),
             None => Ok(()),
         }
     }

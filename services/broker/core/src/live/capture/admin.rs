@@ -9,7 +9,7 @@ use messaging::catalog::{Catalog, Changed};
 use super::Captures;
 use crate::directory::{INTERNAL_QUEUES, is_coordinator_topic};
 use crate::error::{AdminError, LogError, NotFound};
-use crate::node::require_version;
+use crate::features::Feature;
 
 /// Returns the effect that a command would have on `catalog`, or the reason for its rejection.
 pub fn check_command(catalog: &Catalog, command: &CaptureCommand) -> Result<Changed, Problem> {
@@ -25,7 +25,7 @@ pub fn check_command(catalog: &Catalog, command: &CaptureCommand) -> Result<Chan
     }
     let changed = catalog.check_capture(command).map_err(AdminError::Catalog)?;
     if changed != Changed::Unchanged {
-        require_version(catalog, capture::VERSION)?;
+        Feature::Captures.check(catalog)?;
     }
     Ok(changed)
 }
@@ -58,7 +58,7 @@ impl Captures {
     async fn spread(&self) -> Result<(), LogError> {
         let catalog = self.node.local_catalog().await?;
         // A broker of an older release cannot take part, but then no capture exists.
-        if require_version(&catalog, capture::VERSION).is_err() {
+        if !Feature::Captures.is_supported(&catalog) {
             return Ok(());
         }
         self.exchanges.spread(&catalog).await

@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use super::entries::for_each_entry;
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::{LogError, MessageError};
+use crate::features::Feature;
 use crate::node::Node;
 use crate::replicas::{NextRun, TransferJob};
 use crate::route::{GroupHandle, OnFullDisk, OpContext, propose_leading};
@@ -120,7 +121,7 @@ impl Relocator {
     ) -> Result<NextRun, MessageError> {
         let now = ctx.node().now_ms();
         if let Some(due) = scheduled.take_if(|pass| pass.due_ms <= now)
-            && ctx.node().require_version(relocation::VERSION).await.is_ok()
+            && ctx.node().supports(Feature::Relocation).await
         {
             self.run_pass(ctx, job, due.candidates.into_pass()).await?;
         }

@@ -15,6 +15,7 @@ use super::RedriveTo;
 use super::target::{Obstacle, Transfer};
 use crate::directory::{Directory, PartitionHandle, QueueHandle};
 use crate::error::{LogError, MessageError};
+use crate::features::Feature;
 use crate::route::served_by::RequestScope;
 use crate::route::{OnFullDisk, OpContext};
 
@@ -98,9 +99,11 @@ pub(super) async fn store(
         return Ok(Transfer::prevented_by(origin.deleted()));
     };
     // The proposal may pass through an older broker, which does not check its own version.
-    let oldest = router.node.catalog.local(|machine| machine.state.min_version()).await?;
+    let feature = Feature::SubscriptionRedrive;
+    let is_supported = router.node.supports(feature).await
+        || feature.is_supported(&Box::pin(router.node.catalog_for(feature)).await?);
     let outdated = || Obstacle::Permanent(OUTDATED.to_owned());
-    if oldest < u32::from(ExtensionCommand::VERSION) {
+    if !is_supported {
         return Ok(Transfer::prevented_by(outdated()));
     }
     let mut obstacle = None;

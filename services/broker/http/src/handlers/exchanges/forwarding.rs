@@ -11,6 +11,8 @@ use broker_core::error::AdminError;
 use broker_core::exchanges::ExchangeError;
 use broker_core::handlers::resource::{Change, Command, is_subscription_gone};
 use broker_core::node::require_version;
+use broker_core::features::Feature;
+use broker_core::handlers::resource::{Change, Command};
 use chassis::Caller;
 use chassis::extract::{MergePatch, Replacement, decode_json};
 use chassis::problem::Problem;
@@ -138,7 +140,7 @@ impl ForwardRequest {
             return Err(invalid(format!("forward.routing_key must be at most {max} bytes")));
         }
         catalog.routing().exchange(&exchange).ok_or_else(|| no_exchange(&exchange))?;
-        require_version(catalog, routing::VERSION)?;
+        Feature::Exchanges.check(catalog)?;
         Ok(ForwardChange::Start(command(Some(Forward::new(exchange, routing_key)))))
     }
 }

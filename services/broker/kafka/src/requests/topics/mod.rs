@@ -9,9 +9,10 @@ mod replicas;
 
 use std::collections::BTreeSet;
 
-use broker_core::catalog::{supports_definitions, try_definition};
+use broker_core::catalog::try_definition;
 use broker_core::directory::is_coordinator_topic;
 use broker_core::error::AdminError;
+use broker_core::features::Feature;
 use kafka::{Error, ErrorCode};
 use messaging::catalog::{Catalog, TopicDefinition};
 
@@ -116,7 +117,7 @@ impl Client {
     /// Builds a definition, and adapts it to a cluster that is being upgraded.
     fn supported(&self, catalog: &Catalog, define: Define<'_>) -> Result<TopicDefinition, Error> {
         let mut definition = define(catalog)?;
-        if !supports_definitions(catalog) {
+        if !Feature::TopicDefinitions.is_supported(catalog) {
             let max_message_bytes = self.default_max_message_bytes();
             definition.settings = mixed_versions::reduce(definition.settings, max_message_bytes);
         }

@@ -69,7 +69,7 @@ impl Client {
             return Err(ErrorCode::InvalidRequest.with(message));
         }
         self.broker().transactions.find_or_create(id).await.map_err(|error| match error {
-            AdminError::Outdated { broker } => self.upgrade_required(&broker),
+            AdminError::Outdated { broker, .. } => self.upgrade_required(&broker),
             error => ErrorCode::CoordinatorNotAvailable.with(error),
         })
     }
