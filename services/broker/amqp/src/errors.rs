@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use amqp::{Exception, ReplyCode};
 use api::problem::Code;
+use broker_core::retry::{Backoff, Failure, Limit, Retry};
 use chassis::problem::Problem;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// The time for which a method is retried while its Raft group has no leader.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::constant_ms(100);
 
 pub(crate) fn precondition_failed(detail: impl Display) -> Exception {
     Exception::new(ReplyCode::PreconditionFailed, detail.to_string())
@@ -51,16 +52,12 @@ pub(crate) fn exception(error: impl Into<Problem>) -> Exception {
 
 /// Runs an idempotent operation, and retries a temporary failure. AMQP has no error that makes a
 /// client retry a method.
-pub(crate) async fn with_retries<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, Exception>
+pub(crate) async fn with_retries<T, F>(attempt: impl FnMut() -> F) -> Result<T, Exception>
 where
     F: Future<Output = Result<T, Exception>>,
 {
-    let deadline = Instant::now() + RETRY_TIMEOUT;
-    loop {
-        match attempt().await {
-            Err(error) if error.code == ReplyCode::InternalError && Instant::now() < deadline => {}
-            result => return result,
-        }
-        sleep(RETRY_DELAY).await;
-    }
+    let retry = Retry::new(BACKOFF, Limit::Deadline(Instant::now() + RETRY_TIMEOUT));
+    let classify =
+        |error: &Exception| Failure::transient_if(error.code == ReplyCode::InternalError);
+    retry.run(attempt, classify).await
 }

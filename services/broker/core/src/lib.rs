@@ -56,6 +56,7 @@
 //! - `storage`: the state machines, and reads of messages from the WAL.
 //! - `trace`: messaging spans.
 //! - `encoding`: incoming messages, CloudEvents, Kafka and AMQP messages, JSON payloads and timestamps.
+//! - `retry`: the delays, the limit and the final error of every retry.
 //! - `features`: the features that wait until every broker supports them.
 //! - `error`: the shared error types and their problem codes.
 //! - `config`: the settings.
@@ -99,6 +100,7 @@ mod peer_ops;
 pub mod queues;
 mod replicas;
 pub mod request_reply;
+pub mod retry;
 mod route;
 pub mod sessions;
 mod start;

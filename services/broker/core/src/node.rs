@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chassis::clock::Clock;
@@ -26,6 +26,7 @@ use crate::encoding::timestamp::rfc3339;
 use crate::error::{AdminError, LogError, NotFound};
 use crate::losses::RecentLosses;
 use crate::features::Feature;
+use crate::retry::{Backoff, Limit, Retry};
 use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
@@ -83,6 +84,16 @@ impl Node {
 
     pub fn directory(&self) -> Arc<Directory> {
         self.directory.borrow().clone()
+    }
+
+    /// Returns retries that end at `deadline` on this node's clock, or when it stops.
+    pub(crate) const fn retry_until<E>(&self, backoff: Backoff, deadline: Instant) -> Retry<'_, E> {
+        Retry::new(backoff, Limit::ClockDeadline(&self.clock, deadline)).unless_stopped(&self.stop)
+    }
+
+    /// Like [`Self::retry_until`], with a deadline that is `timeout` from now.
+    pub(crate) fn retry_for<E>(&self, backoff: Backoff, timeout: Duration) -> Retry<'_, E> {
+        self.retry_until(backoff, self.clock.now() + timeout)
     }
 
     /// Runs a long poll, which fails if this broker is stalled, so that its client moves.

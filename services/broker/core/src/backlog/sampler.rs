@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::directory::{AnyGroup, GroupRoute, PartitionHandle, QueueHandle, RouteTarget};
 use crate::node::Node;
+use crate::route::ROUTE_BACKOFF;
 use crate::storage::log::{self, Locations};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
@@ -235,7 +236,7 @@ async fn led_group<M: StateMachine>(node: &Node, route: &GroupRoute<M>) -> Optio
                 if leader == Some(node.id()) || route.placement().replicas.len() == 1 => {}
             RouteTarget::Follower { .. } | RouteTarget::Remote => return None,
         }
-        route.wait_for_leader_change().await;
+        route.wait_for_leader_change(ROUTE_BACKOFF.delay(0)).await;
     }
 }
 

@@ -16,8 +16,9 @@ use super::sessions::RENEW_INTERVAL;
 use super::source::{SourceReply, SourceRequest, SourceResult, Step};
 use super::{Backups, SourceError};
 use crate::error::MessageError;
+use crate::retry::{Backoff, Failure, Limit, Retry};
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const BACKOFF: Backoff = Backoff::constant_ms(50);
 
 /// Renews the backup's session on every broker that it has called, and releases them when dropped.
 pub(super) struct Lease {
@@ -59,7 +60,7 @@ impl Lease {
         step: Step,
         timeout: Duration,
     ) -> Result<(NodeId, SourceReply), SourceError> {
-        let deadline = Instant::now() + timeout;
+        let mut retry = Retry::new(BACKOFF, Limit::Deadline(Instant::now() + timeout));
         loop {
             let mut first_error = None;
             let mut is_transient = false;
@@ -73,10 +74,8 @@ impl Lease {
                     }
                 }
             }
-            if !is_transient || Instant::now() >= deadline {
-                return Err(first_error.unwrap_or_else(SourceError::no_replica));
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            let error = first_error.unwrap_or_else(SourceError::no_replica);
+            tokio::time::sleep(retry.next(error, Failure::transient_if(is_transient))?).await;
         }
     }
 }

@@ -33,6 +33,7 @@ use crate::directory::is_coordinator_topic;
 use crate::error::{AdminError, LogError, MessageError, Rejection};
 use crate::features::Feature;
 use crate::node::Node;
+use crate::retry::{Backoff, Failure, Limit, Retry};
 use crate::route::Router;
 use crate::route::scatter::is_wide;
 use configure::{ConfigurePartition, ConfigureQueue};
@@ -47,9 +48,9 @@ pub(crate) use guarded::{CatalogRead, GuardedWrite};
 pub(crate) use queue_deletion::{await_dead_letters, delete_queues, delete_retired, remove_queues};
 pub(crate) use sequencer::CatalogWrite;
 
-/// Maximum number of retries of a queue `PUT` that conflicts with concurrent changes.
-const MAX_PUT_RETRIES: u32 = 20;
-const PUT_RETRY_DELAY: Duration = Duration::from_millis(25);
+/// Maximum number of attempts at a queue `PUT` that conflicts with concurrent changes.
+const MAX_PUT_ATTEMPTS: u32 = 21;
+const BACKOFF: Backoff = Backoff::constant_ms(25);
 /// An update attempt fails only if another change of the same resource succeeds, so this is also the
 /// number of concurrent updates that are sure to succeed.
 const MAX_UPDATE_ATTEMPTS: u32 = 64;
@@ -98,7 +99,7 @@ impl CatalogAdmin {
         replicas: Option<u8>,
     ) -> Result<Changed, AdminError> {
         let copies = self.replica_request(replicas);
-        let mut retries = 0;
+        let mut retry = Retry::new(BACKOFF, Limit::Attempts(MAX_PUT_ATTEMPTS));
         loop {
             let current = self.node.directory().queues.get(&name).map(|queue| queue.entry.clone());
             config.drop_expired =
@@ -115,11 +116,8 @@ impl CatalogAdmin {
             };
             match self.change(change).await {
                 // A concurrent change won, or this broker's directory is stale.
-                Err(AdminError::Catalog(CatalogRejection::QueueChanged(_)))
-                    if retries < MAX_PUT_RETRIES =>
-                {
-                    retries += 1;
-                    tokio::time::sleep(PUT_RETRY_DELAY).await;
+                Err(error @ AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {
+                    tokio::time::sleep(retry.next(error, Failure::Transient)?).await;
                 }
                 changed => return changed,
             }
@@ -233,15 +231,12 @@ impl CatalogAdmin {
 
     /// Waits until the directory has a committed change that affects this many partitions.
     async fn wait_for_directory(&self, revision: u64, partitions: usize) -> Result<(), AdminError> {
-        let deadline = self.retry_deadline(partitions);
-        loop {
-            match self.node.wait_for_revision(revision).await {
-                Ok(()) => return Ok(()),
-                Err(LogError::NotReady { .. }) if self.node.clock.now() < deadline => {}
-                // The change is committed, so the error must not report that nothing was done.
-                Err(error) => return Err(AdminError::Incomplete(error.into())),
-            }
-        }
+        let retry = self.node.retry_until(Backoff::NONE, self.retry_deadline(partitions));
+        let classify =
+            |error: &LogError| Failure::transient_if(matches!(error, LogError::NotReady { .. }));
+        let reached = retry.run(|| self.node.wait_for_revision(revision), classify).await;
+        // The change is committed, so the error must not report that nothing was done.
+        reached.map_err(|error| AdminError::Incomplete(error.into()))
     }
 
     async fn configure_topic(&self, name: &Name, revision: u64) -> Result<(), MessageError> {
@@ -249,18 +244,17 @@ impl CatalogAdmin {
         let configure = |partition| self.router.run(partition, ConfigurePartition { revision });
         let deadline = self.retry_deadline(topic.partitions.len());
         for partitions in topic.partitions.chunks(CONFIGURE_CONCURRENCY) {
-            while let Err(error) = try_join_all(partitions.iter().map(configure)).await {
-                let directory = self.node.current_directory().await;
-                if directory.is_ok_and(|now| !now.groups.contains_key(&partitions[0].id())) {
-                    // A later change has deleted the topic.
+            let attempt = || async {
+                let Err(error) = try_join_all(partitions.iter().map(configure)).await else {
                     return Ok(());
+                };
+                match self.node.current_directory().await {
+                    // A later change has deleted the topic.
+                    Ok(directory) if !directory.groups.contains_key(&partitions[0].id()) => Ok(()),
+                    _ => Err(error),
                 }
-                let is_over = self.node.clock.now() >= deadline || self.node.stop.is_cancelled();
-                if is_over || !error.is_outage() {
-                    return Err(error);
-                }
-                tokio::time::sleep(PUT_RETRY_DELAY).await;
-            }
+            };
+            self.node.retry_until(BACKOFF, deadline).run(attempt, Failure::of_outage).await?;
         }
         Ok(())
     }

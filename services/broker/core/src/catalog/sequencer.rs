@@ -30,11 +30,12 @@ use super::CatalogAdmin;
 use crate::error::{AdminError, LogError, MessageError, Rejection};
 use crate::features::Feature;
 use crate::node::Node;
+use crate::retry::{Backoff, Failure};
 use crate::route::{OnFullDisk, OpKind, PeerRequest, propose_leading};
 
 /// Maximum time to wait for a reachable catalog leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+const BACKOFF: Backoff = Backoff::constant_ms(25);
 /// Time that a replaced leader has to respond before the outcome counts as unknown.
 const REPLACED_LEADER_GRACE: Duration = Duration::from_secs(1);
 
@@ -239,26 +240,19 @@ impl CatalogAdmin {
     }
 
     async fn send_to_leader(&self, write: &CatalogWrite) -> Result<WriteReply, MessageError> {
-        let deadline = self.node.clock.now() + LEADER_TIMEOUT;
-        loop {
+        let attempt = || async {
             let leadership = self.node.catalog.leadership();
             let leader = leadership.borrow().leader;
-            let outcome = match leader {
+            match leader {
                 None => Err(LogError::NoLeader { hint: None }.into()),
                 Some(leader) if leader == self.node.id() => write.execute(self).await,
                 Some(leader) => tokio::select! {
                     outcome = self.router.call(leader, CATALOG, write) => outcome,
                     () = replaced(leadership, leader) => Err(LogError::Indeterminate.into()),
                 },
-            };
-            let may_wait = self.node.clock.now() < deadline && !self.node.stop.is_cancelled();
-            match outcome {
-                Err(error) if error.is_retryable() && may_wait => {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
-                outcome => return outcome,
             }
-        }
+        };
+        self.node.retry_for(BACKOFF, LEADER_TIMEOUT).run(attempt, Failure::of).await
     }
 }
 

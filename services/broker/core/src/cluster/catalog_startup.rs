@@ -1,7 +1,5 @@
 //! Starts the local replica of the catalog, waiting for disk space if necessary.
 
-use std::time::Duration;
-
 use chassis::health::Check;
 use chassis::{Context, StartError};
 use consensus::Index;
@@ -11,10 +9,11 @@ use raft_node::{Group, Groups, InitialMembership, LocalMember};
 
 use crate::config::Settings;
 use crate::error::LogError;
+use crate::retry::Backoff;
 use crate::storage::state_machine::CatalogMachine;
 
 /// Poll interval while the disk is full. Nothing signals that space has been freed.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::constant_ms(1_000);
 /// Disk space that a group needs to start.
 pub(super) const START_BYTES: usize = 1024;
 
@@ -44,7 +43,7 @@ pub(super) async fn start(
             Err(raft_node::StartError::DiskFull | raft_node::StartError::Overloaded)
                 if !context.stop.is_cancelled() =>
             {
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                BACKOFF.sleep().await;
             }
             Err(error) => return Err(StartError::from_error(error)),
         }
@@ -79,7 +78,7 @@ async fn wait_for_disk_space(groups: &Groups, context: &Context<Settings>, check
     while groups.wal().room_for(START_BYTES, true).is_err() && !context.stop.is_cancelled() {
         tracing::warn!("cannot open the catalog: the disk is full");
         check.fail("the disk is full; free some space, the broker retries every second");
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        BACKOFF.sleep().await;
     }
 }
 

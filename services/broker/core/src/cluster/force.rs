@@ -1,7 +1,6 @@
 //! `--force-new-cluster` for the broker: first the catalog, then every group that this broker hosts.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use chassis::{Context, StartError};
 use consensus::{GroupId, Index};
@@ -10,13 +9,14 @@ use raft_node::{Groups, LocalMember, PendingRecovery};
 
 use super::{Reconciler, RecoverReplica};
 use crate::config::Settings;
+use crate::retry::Backoff;
 use crate::route::{LOST_GROUP_REMEDY, Router};
 use crate::storage::state_machine::CatalogMachine;
 
 /// Groups that are forced concurrently, so that they share their fsyncs.
 const CONCURRENCY: usize = 64;
 /// Pause between attempts to start the replicas, as on a full disk.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::constant_ms(1_000);
 
 /// Makes this broker the only one in the catalog, if the settings request it. The result must be
 /// passed to [`recover_groups`] before the broker serves.
@@ -52,7 +52,7 @@ pub(crate) async fn recover_groups(
         let _ = reconciler.reconcile().await;
         let Some(reason) = router.node.behind.borrow().clone() else { break };
         tracing::warn!(reason, "cannot complete --force-new-cluster yet; retrying");
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        BACKOFF.sleep().await;
     }
     let directory = router.node.directory();
     let groups: Vec<GroupId> = directory.groups.keys().copied().collect();

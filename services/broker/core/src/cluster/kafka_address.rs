@@ -5,7 +5,6 @@
 //! need no log entry that release 0.2.0 would reject: such a broker has no named listener.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use consensus::NodeId;
 use futures_util::future::BoxFuture;
@@ -16,8 +15,9 @@ use crate::directory::{BrokerView, KafkaAddress, NamedKafkaAddresses};
 use crate::error::{AdminError, MessageError};
 use crate::features::Feature;
 use crate::node::Node;
+use crate::retry::Backoff;
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::constant_ms(100);
 
 /// The advertised addresses of one broker's listeners.
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ async fn register(node: Arc<Node>, addresses: KafkaAddresses) {
             has_warned = true;
             tracing::warn!(%error, "the Kafka listener serves no clients yet");
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        BACKOFF.sleep().await;
     }
 }
 

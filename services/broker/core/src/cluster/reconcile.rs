@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use chassis::problem::chain;
 use consensus::{GroupId, NodeId};
@@ -32,13 +31,14 @@ use crate::exchanges::Exchanges;
 use crate::maintenance::{Cleaner, PartitionMaintenance, QueueMaintenance, Relocator};
 use crate::metrics::Metrics;
 use crate::replicas::{self, LeaderTask};
+use crate::retry::Backoff;
 use crate::route::{GroupHandle as _, Router};
 use crate::storage::state_machine::HostedMachine;
 use crate::streams::StreamExpiry;
 use crate::webhooks::Webhooks;
 
 /// Interval between retries, for example while the disk is full.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::constant_ms(1_000);
 /// Maximum number of replicas that start concurrently.
 const CONCURRENCY: usize = 64;
 
@@ -103,7 +103,7 @@ impl Reconciler {
             if let Err(error) = &result {
                 tracing::debug!(%error, "cannot apply the catalog yet");
             }
-            let retry = tokio::time::sleep(RETRY_INTERVAL);
+            let retry = BACKOFF.sleep();
             let is_behind = result.is_err() || !self.failed.is_empty() || !self.deferred.is_empty();
             tokio::select! {
                 () = node.stop.cancelled() => return,

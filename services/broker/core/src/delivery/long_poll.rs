@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::directory::{GroupVersion, PartitionHandle, WaitQueue};
 use crate::error::MessageError;
 use crate::node::Node;
+use crate::retry::Backoff;
 use crate::route::{OpContext, Router};
 use crate::storage::partition_waiters::Audience;
 
@@ -65,8 +66,10 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Duration of one long poll on a partition.
 pub const POLL_TIMEOUT_MS: u64 = 30_000;
+/// Delay before a long poll that has ended early is sent to the leader again.
+const REMOTE_BACKOFF: Backoff = Backoff::constant_ms(10);
 /// Delay before an unavailable partition is polled again.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(crate) const POLL_BACKOFF: Backoff = Backoff::constant_ms(50);
 
 /// Waits up to `wait_ms` for a change of the local replica after `seen` that concerns `audience`. Any
 /// change concerns a caller without one.
@@ -86,7 +89,7 @@ pub(crate) async fn wait_for_change(
     };
     if chassis::long_poll::wait(change, wait, None, draining).await.is_none() {
         // The broker may be draining. The delay keeps the caller from busy polling.
-        tokio::time::sleep(RETRY_DELAY).await;
+        POLL_BACKOFF.sleep().await;
     }
 }
 
@@ -137,7 +140,7 @@ pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageErro
         if !should_retry || clock.now() >= until || node.draining.is_cancelled() {
             return outcome;
         }
-        Box::pin(tokio::time::sleep(MIN_POLL_INTERVAL * 10)).await;
+        REMOTE_BACKOFF.sleep().await;
     }
 }
 

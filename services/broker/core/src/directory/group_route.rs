@@ -332,11 +332,10 @@ impl<M: StateMachine> GroupRoute<M> {
         }
     }
 
-    /// Waits until this node's leadership changes, or briefly for a change elsewhere.
-    pub(crate) async fn wait_for_leader_change(&self) {
-        const RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(25);
+    /// Waits until this node's leadership changes, or for `delay`, because it may change elsewhere.
+    pub(crate) async fn wait_for_leader_change(&self, delay: std::time::Duration) {
         let mut led = self.led.subscribe();
-        let _ = tokio::time::timeout(RETRY_DELAY, led.changed()).await;
+        let _ = tokio::time::timeout(delay, led.changed()).await;
     }
 }
 

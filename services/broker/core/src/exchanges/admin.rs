@@ -16,10 +16,11 @@ use super::Exchanges;
 use crate::directory::{INTERNAL_QUEUES, is_coordinator_topic};
 use crate::error::{AdminError, LogError};
 use crate::features::Feature;
+use crate::retry::{Backoff, Failure, Limit, Retry};
 
 /// An attempt fails only if a concurrent change makes the command invalid, and the next attempt
 /// normally reports the reason.
-const MAX_ATTEMPTS: usize = 8;
+const MAX_ATTEMPTS: u32 = 8;
 
 /// The reason that an exchange or binding was not read or changed.
 #[derive(Debug, thiserror::Error)]
@@ -144,12 +145,11 @@ impl Exchanges {
             matches!(command, RoutingCommand::Delete { .. } | RoutingCommand::Unbind(_));
         // The effect of an attempt whose outcome is unknown.
         let mut uncertain = None;
-        for _ in 0..MAX_ATTEMPTS {
-            let catalog = match self.node.current_catalog().await {
-                Ok(catalog) => catalog,
-                Err(_) if uncertain.is_some() => break,
-                Err(error) => return Err(error.into()),
-            };
+        // Every command is idempotent.
+        let mut retry = Retry::new(Backoff::NONE, Limit::Attempts(MAX_ATTEMPTS)).idempotent(true);
+        loop {
+            let catalog =
+                self.node.current_catalog().await.map_err(|error| retry.give_up(error))?;
             let effect = check_command(&catalog, command)?;
             if effect == Changed::Unchanged {
                 return Ok(uncertain.unwrap_or(effect));
@@ -160,18 +160,16 @@ impl Exchanges {
             } else {
                 self.node.catalog.propose(payload).await
             };
-            match proposed.map(|applied| applied.reply) {
+            let (error, failure) = match proposed.map(|applied| applied.reply) {
                 Ok(Ok(changed)) => return Ok(changed),
-                Ok(Err(_)) => {}
-                // Every command is idempotent.
-                Err(ProposeError::Indeterminate) => uncertain = Some(effect),
-                Err(_) if uncertain.is_some() => break,
-                Err(error) => return Err(AdminError::from(error).into()),
-            }
-        }
-        match uncertain {
-            Some(_) => Err(LogError::Indeterminate.into()),
-            None => Err(AdminError::Stale.into()),
+                Ok(Err(_)) => (AdminError::Stale, Failure::Transient),
+                Err(error @ ProposeError::Indeterminate) => {
+                    uncertain = Some(effect);
+                    (error.into(), Failure::Unknown)
+                }
+                Err(error) => (error.into(), Failure::Permanent),
+            };
+            retry.next(error, failure)?;
         }
     }
 }

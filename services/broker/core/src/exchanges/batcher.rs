@@ -21,12 +21,13 @@ use super::Exchanges;
 use super::direct::Position;
 use super::ticket::{Outcome, Ticket};
 use crate::error::{LogError, MessageError};
+use crate::retry::{Backoff, Failure};
 
 /// A batch ends with the message that reaches this size.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// The time after its arrival for which a message waits for an unavailable destination.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+const BACKOFF: Backoff = Backoff::constant_ms(20);
 
 /// The destination of a batcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,36 +115,14 @@ impl Exchanges {
     /// allows that after an unknown outcome.
     ///
     /// After an unknown outcome, only a reply of the destination's state machine is certain.
-    pub(super) async fn propose_with_retries<T, F: Future<Output = Result<T, MessageError>>>(
+    pub(super) fn propose_with_retries<T, F: Future<Output = Result<T, MessageError>>>(
         &self,
         accepted_at: Instant,
         is_numbered: bool,
-        mut propose: impl FnMut() -> F,
-    ) -> Result<T, MessageError> {
-        let mut is_unknown = false;
-        loop {
-            let error = match propose().await {
-                Ok(stored) => return Ok(stored),
-                Err(error) => error,
-            };
-            let may_retry = match &error {
-                MessageError::Log(LogError::Indeterminate, _) => {
-                    is_unknown = true;
-                    is_numbered
-                }
-                MessageError::Log(LogError::Overloaded | LogError::Saturated, _) => true,
-                MessageError::Log(LogError::Corrupt { .. }, _)
-                | MessageError::StorageLimit { .. } => false,
-                MessageError::Log(..) => error.is_outage(),
-                _ => return Err(error),
-            };
-            let has_time = self.node.clock.now() < accepted_at + PUBLISH_TIMEOUT;
-            if !may_retry || !has_time || self.node.stop.is_cancelled() {
-                return Err(if is_unknown { LogError::Indeterminate.into() } else { error });
-            }
-            tracing::debug!(%error, "cannot store a batch of published messages yet; retrying");
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+        propose: impl FnMut() -> F,
+    ) -> impl Future<Output = Result<T, MessageError>> {
+        let retry = self.node.retry_until(BACKOFF, accepted_at + PUBLISH_TIMEOUT);
+        retry.idempotent(is_numbered).run(propose, classify)
     }
 }
 
@@ -183,4 +162,16 @@ pub(super) fn drop_unbound(batch: &mut Vec<PendingCopy>, current: Option<GroupId
     finish_where(batch, &Outcome::Unroutable, |copy| {
         current.is_none() || copy.group.is_some_and(|group| Some(group) != current)
     });
+}
+
+fn classify(error: &MessageError) -> Failure {
+    tracing::debug!(%error, "cannot store a batch of published messages");
+    match error {
+        MessageError::Log(LogError::Overloaded | LogError::Saturated, _) => Failure::Transient,
+        MessageError::Log(LogError::Corrupt { .. }, _) | MessageError::StorageLimit { .. } => {
+            Failure::Permanent
+        }
+        MessageError::Log(..) => Failure::of_outage(error),
+        _ => Failure::Rejected,
+    }
 }

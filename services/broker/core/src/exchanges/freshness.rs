@@ -25,12 +25,13 @@ use serde::{Deserialize, Serialize};
 use crate::directory::Directory;
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
+use crate::retry::{Backoff, Failure, Limit, Retry};
 use crate::route::{OpKind, PeerRequest, Router};
 
 /// The time for which a broker routes with its directory after a read barrier.
 const LEASE: Duration = Duration::from_secs(1);
 /// Delay between the calls to a broker that has not confirmed a revision.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+const BACKOFF: Backoff = Backoff::constant_ms(50);
 /// The time for which further changes do not wait again for a broker that has failed to confirm one.
 const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 
@@ -153,20 +154,15 @@ impl Freshness {
         let failed_at = self.0.failures.lock().get(&broker).copied();
         let has_failed =
             failed_at.is_some_and(|failed_at| clock.now() - failed_at < FAILURE_MEMORY);
-        let confirm = async {
-            while let Err(error) =
-                self.0.router.call(broker, CATALOG, &AwaitRevision { revision }).await
-            {
-                tracing::debug!(%error, "a broker has not confirmed a change of the routing table");
-                // Its lease has ended during the earlier change.
-                if has_failed {
-                    return false;
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            true
+        let request = AwaitRevision { revision };
+        let attempt = || self.0.router.call(broker, CATALOG, &request);
+        let classify = |error: &MessageError| {
+            tracing::debug!(%error, "a broker has not confirmed a change of the routing table");
+            // The lease of a broker that has failed before has ended during the earlier change.
+            Failure::transient_if(!has_failed)
         };
-        if tokio::time::timeout(LEASE, confirm).await == Ok(true) {
+        let confirm = Retry::new(BACKOFF, Limit::Never).run(attempt, classify);
+        if matches!(tokio::time::timeout(LEASE, confirm).await, Ok(Ok(()))) {
             self.0.failures.lock().remove(&broker);
         } else {
             self.0.failures.lock().insert(broker, clock.now());

@@ -3,16 +3,15 @@
 //! It holds only IDs. A lane has at most one store in flight, which keeps its order.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use consensus::GroupId;
 use tokio::time::Instant;
 
 use super::source::{MAX_BATCH, MoveOutcome};
+use crate::retry::Backoff;
 
-/// Delay after the first failure of a lane. It doubles while no message is stored.
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(25);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay after a failure of a lane doubles while no message is stored.
+const BACKOFF: Backoff = Backoff::doubling_ms(25, 1_000);
 /// The factor by which a lane's batches grow after a success.
 const BATCH_GROWTH: usize = 8;
 
@@ -67,7 +66,8 @@ struct Lane {
 struct Failure {
     kind: FailureKind,
     reason: String,
-    delay: Duration,
+    /// The number of consecutive failures before this one.
+    earlier: u32,
     retry_at: Instant,
 }
 
@@ -262,11 +262,9 @@ impl Lanes {
         now: Instant,
     ) {
         let Some(lane) = self.lanes.get_mut(&group) else { return };
-        let delay = match &lane.failure {
-            Some(earlier) => MAX_RETRY_DELAY.min(earlier.delay * 2),
-            None => MIN_RETRY_DELAY,
-        };
-        lane.failure = Some(Failure { kind, reason, delay, retry_at: now + delay });
+        let earlier = lane.failure.as_ref().map_or(0, |last| last.earlier.saturating_add(1));
+        let retry_at = now + BACKOFF.delay(earlier);
+        lane.failure = Some(Failure { kind, reason, earlier, retry_at });
         lane.batch_len = 1;
         if kind == FailureKind::Full {
             lane.was_full = true;

@@ -22,6 +22,7 @@ use super::sink::{MoveProgress, MovedMessage, Sink, is_full, is_permanent};
 use super::source::{MAX_BATCH, MoveOutcome, MoveSource, RoutedBatch, Routing};
 use crate::error::MessageError;
 use crate::exchanges::Exchanges;
+use crate::retry::Backoff;
 use crate::storage::log::record_bytes;
 use crate::trace;
 
@@ -30,8 +31,10 @@ const MAX_STORING_BYTES: u64 = 32 << 20;
 /// The time for which new messages wait for the previous batch. A destination that takes longer falls
 /// behind the others, and its messages are read from the log again.
 const BATCH_WAIT: Duration = Duration::from_millis(100);
-/// Interval between passes while messages wait, and delay after a failure of the source.
+/// Interval between passes while messages wait.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay after a failure of the source.
+const SOURCE_BACKOFF: Backoff = Backoff::constant_ms(1_000);
 /// Interval between passes without work.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -152,7 +155,7 @@ impl Mover {
             match outcome {
                 Ok(false) => self.sleep().await,
                 Ok(true) => (),
-                Err(_) => tokio::time::sleep(CHECK_INTERVAL).await,
+                Err(_) => SOURCE_BACKOFF.sleep().await,
             }
         }
     }

@@ -8,15 +8,15 @@ use messaging::config::QueueConfig;
 use messaging::frame::{self, RecordSize, Records};
 use messaging::ids::{Name, stable_hash};
 use messaging::queue::{Outgoing, QueueCommand, QueueReply, SendRejection, SendReply};
-use tokio::time::Instant;
 
 use super::Queues;
 use crate::directory::QueueHandle;
 use crate::encoding::message::{Creator, NewJob};
 use crate::error::{LogError, MessageError};
 use crate::idempotency::{PublishKey, keyed_payload};
+use crate::retry::{Failure, Limit, Retry};
 use crate::route::served_by::RequestScope;
-use crate::route::{Deduplication, ROUTE_TIMEOUT, Router};
+use crate::route::{Deduplication, ROUTE_BACKOFF, ROUTE_TIMEOUT, Router};
 use crate::trace;
 
 /// A batch for one queue.
@@ -168,13 +168,10 @@ pub(crate) async fn propose(
     let attempt = || router.propose_messages(queue, payload.clone(), deduplication, RequestScope);
     let mut reply = attempt().await?;
     // A new queue is visible shortly before its leader has logged its configuration.
-    let mut deadline = None;
+    let mut retry = Retry::new(ROUTE_BACKOFF, Limit::AfterFailure(ROUTE_TIMEOUT));
     while matches!(reply, QueueReply::Refused(SendRejection::Unconfigured)) {
-        let now = Instant::now();
-        if now >= *deadline.get_or_insert(now + ROUTE_TIMEOUT) {
-            return Err(LogError::NoLeader { hint: None }.into());
-        }
-        Box::pin(queue.route.wait_for_leader_change()).await;
+        let delay = retry.next(LogError::NoLeader { hint: None }, Failure::Transient)?;
+        Box::pin(queue.route.wait_for_leader_change(delay)).await;
         reply = attempt().await?;
     }
     match reply {

@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use crate::directory::{Directory, LeaderTerm};
 use crate::error::MessageError;
 use crate::node::Activity;
+use crate::retry::Backoff;
 use crate::route::{GroupHandle as _, OpContext, Router};
 use crate::storage::state_machine::HostedMachine;
 use corruption::report_corrupt_once;
@@ -40,7 +41,7 @@ pub(crate) use sleep::NextRun;
 pub(crate) use transfer_job::TransferJob;
 
 /// Delay before an incomplete replica checks again whether it may lead.
-const INCOMPLETE_RETRY_DELAY: Duration = Duration::from_secs(1);
+const INCOMPLETE_BACKOFF: Backoff = Backoff::constant_ms(1_000);
 /// Interval between attempts to confirm leadership with a quorum.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -145,7 +146,7 @@ async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
         tracing::error!(group, title, "replica is missing messages and cannot lead");
         report_corrupt_once(ctx.node(), ctx.group.id(), ctx.handle.route().placement()).await;
         ctx.group.resign().await;
-        tokio::time::sleep(INCOMPLETE_RETRY_DELAY).await;
+        INCOMPLETE_BACKOFF.sleep().await;
     }
     // Only one incarnation of one process leads a term, so the term can serve as the lease epoch.
     let epoch = Epoch(term.0);

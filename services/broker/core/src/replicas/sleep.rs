@@ -6,13 +6,14 @@ use messaging::ids::Millis;
 use tokio::sync::Notify;
 
 use crate::error::MessageError;
+use crate::retry::Backoff;
 use crate::route::{GroupHandle, OpContext};
 
 /// Time for which delivery progress is batched before it is logged. After a restart, these messages
 /// may be redelivered immediately.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// Delay after a failure, such as a full dead-letter queue.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::constant_ms(1_000);
 /// Minimum interval between runs that wait for a time, so that the clock advances between them.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum interval between runs, because the clock may change during a long delay.
@@ -47,7 +48,7 @@ pub(super) async fn until<H: GroupHandle>(
                 let name = ctx.handle.route().title();
                 tracing::debug!(name, %error, "leader maintenance postponed");
             }
-            return tokio::time::sleep(RETRY_DELAY).await;
+            return BACKOFF.sleep().await;
         }
     };
     tokio::select! {

@@ -8,12 +8,13 @@ use futures_util::future::BoxFuture;
 
 use super::boxed_op::{BoxedOp, Outcome};
 use super::served_by::Recorder;
-use super::{GroupHandle, OpContext, ROUTE_TIMEOUT, Router, RunsOn};
+use super::{GroupHandle, OpContext, ROUTE_BACKOFF, ROUTE_TIMEOUT, Router, RunsOn};
 use crate::directory::RouteTarget;
 use crate::error::{LogError, MessageError};
+use crate::retry::{Backoff, Failure, Limit, Retry};
 
 /// Delay between the rounds of [`Router::run_until_available`].
-const UNAVAILABLE_RETRY_DELAY: Duration = Duration::from_millis(250);
+const UNAVAILABLE_BACKOFF: Backoff = Backoff::constant_ms(250);
 /// Lag at which a follower abandons the reads that it has started. It starts none while it lags.
 const MAX_READ_LAG: Duration = Duration::from_millis(100);
 
@@ -32,17 +33,17 @@ impl<'a, H: GroupHandle> Attempts<'a, H> {
 
     pub(super) fn until_available(mut self) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
+            let Self { router, on, .. } = self;
+            let mut retry =
+                Retry::new(UNAVAILABLE_BACKOFF, Limit::Never).unless_stopped(&router.node.stop);
             loop {
-                let outcome = self.retry_until_timeout().await;
-                let is_over =
-                    self.on.route().deleted.is_cancelled() || self.router.node.stop.is_cancelled();
-                match outcome {
-                    Err(error) if error.is_retryable() && !is_over => {
-                        tracing::debug!(%error, "no replica is available; retrying");
-                    }
+                let error = match self.retry_until_timeout().await {
+                    Err(error) if !on.route().deleted.is_cancelled() => error,
                     outcome => return outcome,
-                }
-                tokio::time::sleep(UNAVAILABLE_RETRY_DELAY).await;
+                };
+                tracing::debug!(%error, "a live reader cannot read its group");
+                let failure = Failure::of(&error);
+                tokio::time::sleep(retry.next(error, failure)?).await;
             }
         })
     }
@@ -74,7 +75,7 @@ impl<'a, H: GroupHandle> Attempts<'a, H> {
         let Self { router, on, op, .. } = self;
         Box::pin(async move {
             let node = &router.node;
-            let until = node.clock.now() + ROUTE_TIMEOUT;
+            let mut retry = node.retry_for(ROUTE_BACKOFF, ROUTE_TIMEOUT);
             let route = on.route();
             loop {
                 if let RouteTarget::Leader { group, led } = route.resolve()? {
@@ -84,34 +85,31 @@ impl<'a, H: GroupHandle> Attempts<'a, H> {
                     return op.run(OpContext::new(router, on, group, Some(led), ())).await;
                 }
                 let hint = route.leader(node.id());
-                let has_time = node.clock.now() < until && !node.stop.is_cancelled();
-                if hint != Some(node.id()) || !has_time {
-                    return Err(LogError::NoLeader { hint }.into());
-                }
-                Box::pin(route.wait_for_leader_change()).await;
+                let is_elected = hint == Some(node.id());
+                let delay =
+                    retry.next(LogError::NoLeader { hint }, Failure::transient_if(is_elected))?;
+                Box::pin(route.wait_for_leader_change(delay)).await;
             }
         })
     }
 
     async fn retry_until_timeout(&mut self) -> Outcome {
-        let node = &self.router.node;
-        let until = node.clock.now() + ROUTE_TIMEOUT;
+        let mut retry = self.router.node.retry_for(ROUTE_BACKOFF, ROUTE_TIMEOUT);
         let route = self.on.route();
         let mut attempt = 0;
         loop {
-            match self.attempt(attempt).await {
-                Err(error) if error.is_retryable() && route.deleted.is_cancelled() => {
-                    return Err(self.on.not_found());
-                }
-                Err(error) if error.is_retryable() => {
-                    if node.clock.now() >= until || node.stop.is_cancelled() {
-                        return Err(error.in_group(|| route.title()));
-                    }
-                }
-                outcome => return outcome.map_err(|error| error.in_group(|| route.title())),
+            let error = match self.attempt(attempt).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            let failure = Failure::of(&error);
+            if failure == Failure::Transient && route.deleted.is_cancelled() {
+                return Err(self.on.not_found());
             }
+            let delay =
+                retry.next(error, failure).map_err(|error| error.in_group(|| route.title()))?;
             attempt += 1;
-            Box::pin(route.wait_for_leader_change()).await;
+            Box::pin(route.wait_for_leader_change(delay)).await;
         }
     }
 

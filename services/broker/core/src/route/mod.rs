@@ -21,7 +21,7 @@
 //! **Invariant:** a broker executes or rejects a peer call, and never forwards it in another peer
 //! call.
 //! **Invariant:** an operation is retried only if it was certainly not applied, or if it is
-//! idempotent.
+//! idempotent. See [`retry`](crate::retry).
 
 mod attempt;
 pub(crate) mod boxed_op;
@@ -46,6 +46,7 @@ use raft_node::StateMachine;
 use crate::directory::GroupRoute;
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
+use crate::retry::Backoff;
 use attempt::Attempts;
 use boxed_op::{BoxedOp, OpState, Routed, erase};
 use peer::CallOptions;
@@ -59,6 +60,8 @@ pub(crate) use propose::{
 
 /// Maximum time to find a broker that can execute an operation.
 pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay between the attempts to find that broker.
+pub(crate) const ROUTE_BACKOFF: Backoff = Backoff::constant_ms(25);
 /// The ways to continue with a lost group.
 pub(crate) const LOST_GROUP_REMEDY: &str = "to continue without the messages, delete the topic or \
     queue, or send POST /v1/cluster/recover with {\"recreate_empty\":true}";

@@ -16,6 +16,7 @@ use super::{GroupHandle, Op, OpContext, OpKind, Router, RunsOn};
 use crate::directory::{PartitionHandle, QueueHandle, RouteTarget, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::features::Feature;
+use crate::retry::{Backoff, Failure, Limit, Retry};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 /// The treatment of a command while the disk is full.
@@ -180,15 +181,26 @@ impl Router {
         deduplication: Deduplication,
         mut recorder: impl Recorder,
     ) -> Result<H::Reply, MessageError> {
-        let retry = (deduplication == Deduplication::Keyed).then(|| payload.clone());
-        match (self.propose(on, payload, OnFullDisk::Reject, &mut recorder).await, retry) {
+        let copy = (deduplication == Deduplication::Keyed).then(|| payload.clone());
+        match (self.propose(on, payload, OnFullDisk::Reject, &mut recorder).await, copy) {
             (Err(unknown @ MessageError::Log(LogError::Indeterminate, _)), Some(payload)) => {
-                let retry =
-                    self.run_with(on, Propose::new(payload, OnFullDisk::Reject), (), recorder);
-                // Even if the retry was not applied, the first attempt may have been.
-                Box::pin(retry).await.map_err(|_| unknown)
+                Box::pin(self.propose_again(on, payload, unknown, recorder)).await
             }
             (outcome, _) => outcome,
         }
+    }
+
+    /// Repeats a deduplicated proposal that has failed with `unknown`.
+    async fn propose_again<H: ProposalTarget>(
+        self: &Arc<Self>,
+        on: &Arc<H>,
+        payload: Bytes,
+        unknown: MessageError,
+        recorder: impl Recorder,
+    ) -> Result<H::Reply, MessageError> {
+        let mut retry = Retry::new(Backoff::NONE, Limit::Attempts(2)).idempotent(true);
+        retry.next(unknown, Failure::Unknown)?;
+        let again = self.run_with(on, Propose::new(payload, OnFullDisk::Reject), (), recorder);
+        again.await.map_err(|error| retry.give_up(error))
     }
 }

@@ -12,13 +12,14 @@ use super::{SessionId, Sessions};
 use crate::catalog::{delete_queues, remove_queues};
 use crate::directory::QueueHandle;
 use crate::error::{AdminError, LogError, MessageError};
+use crate::retry::Backoff;
 use crate::route::{OpKind, PeerRequest};
 
 /// The time for which the owner's broker may not have noticed yet that the connection has ended.
 const CLOSE_GRACE: Duration = Duration::from_millis(250);
 /// The time to establish whether the owner's broker runs. If it stays unknown, the owner keeps its queue.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const BACKOFF: Backoff = Backoff::constant_ms(50);
 
 /// Asks a broker whether one of its sessions is open.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -87,7 +88,7 @@ impl Sessions {
                 {
                     return OwnerState::BrokerDown;
                 }
-                Ok(true) | Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Ok(true) | Err(_) => BACKOFF.sleep().await,
             }
         }
     }

@@ -31,8 +31,9 @@ use crate::directory::StreamsHandle;
 use crate::error::{AdminError, LogError, MessageError};
 use crate::idempotency::compares_whole_requests;
 use crate::node::Node;
+use crate::retry::Failure;
 use crate::route::served_by::RequestScope;
-use crate::route::{OnFullDisk, Router};
+use crate::route::{OnFullDisk, ROUTE_BACKOFF, Router};
 use crate::storage::state_machine::CatalogMachine;
 use crate::storage_limits::{StorageLimiter, StoragePermit};
 
@@ -183,13 +184,14 @@ impl Streams {
         payload: Bytes,
         on_full_disk: OnFullDisk,
     ) -> Result<StreamDone, MessageError> {
-        let until = self.node.clock.now() + PROPOSE_TIMEOUT;
+        let mut retry = self.node.retry_for(ROUTE_BACKOFF, PROPOSE_TIMEOUT);
         loop {
             match self.router.propose(group, payload.clone(), on_full_disk, RequestScope).await {
-                Err(error) if error.is_retryable() && self.node.clock.now() < until => {
-                    group.route.wait_for_leader_change().await;
+                Ok(reply) => return Ok(reply?),
+                Err(error) => {
+                    let failure = Failure::of(&error);
+                    group.route.wait_for_leader_change(retry.next(error, failure)?).await;
                 }
-                reply => return Ok(reply??),
             }
         }
     }

@@ -8,7 +8,7 @@ use futures_util::future::select_all;
 use telemetry::trace::WithContext as _;
 
 use super::outage::{self, Grace};
-use crate::delivery::long_poll::RETRY_DELAY;
+use crate::delivery::long_poll::POLL_BACKOFF;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::MessageError;
 use crate::route::scatter::{PartitionCall, is_wide};
@@ -80,7 +80,7 @@ impl Router {
             };
             let wait = async move {
                 if self.call_combined(peer, calls, &positions).untraced().await.is_empty() {
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    POLL_BACKOFF.sleep().await;
                 }
             };
             waits.push(wait.boxed());
@@ -91,7 +91,7 @@ impl Router {
     async fn wait_for<O: Op<On = PartitionHandle>>(self: &Arc<Self>, call: &PartitionCall<'_, O>) {
         outage::recovered(call.partition).await;
         if self.run(call.partition, call.op.clone()).untraced().await.is_err() {
-            tokio::time::sleep(RETRY_DELAY).await;
+            POLL_BACKOFF.sleep().await;
         }
     }
 }

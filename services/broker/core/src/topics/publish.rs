@@ -25,8 +25,9 @@ use crate::encoding::message::{Creator, NewMessage};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::features::Feature;
 use crate::idempotency::{PublishKey, ReuseCheck, keyed_payload};
+use crate::retry::{Failure, Limit};
 use crate::route::served_by::ServedBy;
-use crate::route::{Deduplication, OnFullDisk, Propose, ROUTE_TIMEOUT};
+use crate::route::{Deduplication, OnFullDisk, Propose, ROUTE_BACKOFF, ROUTE_TIMEOUT};
 use crate::trace;
 
 /// A batch for one topic.
@@ -291,6 +292,7 @@ impl Topics {
         served_by: &mut ServedBy,
     ) -> Result<PartitionReceipt, MessageError> {
         let until = self.node.clock.now() + ROUTE_TIMEOUT;
+        let mut retry = self.node.retry_until(ROUTE_BACKOFF, until);
         loop {
             let error = match self
                 .append_to(topic, partition, payload.clone(), Retry::Elsewhere, served_by)
@@ -300,10 +302,11 @@ impl Topics {
                 Err(error) => error,
             };
             let failed = topic.partition(partition)?;
-            if error.is_outage() || matches!(error, MessageError::Log(LogError::Indeterminate, _)) {
+            let failure = Failure::of_outage(&error);
+            if failure != Failure::Permanent {
                 self.router.mark_down(failed);
             }
-            if !error.is_outage() {
+            if failure != Failure::Transient {
                 return Err(error);
             }
             if failed.route.deleted.is_cancelled() {
@@ -311,13 +314,10 @@ impl Topics {
             }
             partition = self.next_partition(topic);
             let next = topic.partition(partition)?;
-            let now = self.node.clock.now();
             // One attempt can take the whole timeout, so a healthy partition gets a second period.
-            let limit = if self.router.is_down(next) { until } else { until + ROUTE_TIMEOUT };
-            if now >= limit || self.node.stop.is_cancelled() {
-                return Err(error);
-            }
-            Box::pin(next.route.wait_for_leader_change()).await;
+            let deadline = if self.router.is_down(next) { until } else { until + ROUTE_TIMEOUT };
+            retry.set_limit(Limit::ClockDeadline(&self.node.clock, deadline));
+            Box::pin(next.route.wait_for_leader_change(retry.next(error, failure)?)).await;
         }
     }
 

@@ -15,6 +15,7 @@ use crate::consumer_groups::ConsumerGroups;
 use crate::directory::{Directory, PartitionHandle};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
+use crate::retry::{Backoff, Failure, Limit, Retry};
 use crate::storage::state_machine::PartitionMachine;
 use crate::topics::Topics;
 
@@ -24,8 +25,7 @@ pub(super) const CONCURRENCY: usize = 256;
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest attempt to write one marker.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(10);
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
-const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::doubling_ms(10, 500);
 
 /// One member of [`Participants`].
 #[derive(Debug)]
@@ -107,12 +107,13 @@ impl ParticipantRouter {
     }
 
     async fn end_with_retries(&self, participant: Participant, ending: &Ending) {
-        let mut delay = MIN_RETRY_DELAY;
-        while let Err(error) = self.end(&participant, ending.transaction, ending.marker).await {
+        let attempt = || self.end(&participant, ending.transaction, ending.marker);
+        let classify = |error: &TransactionError| {
             tracing::debug!(?participant, %error, "cannot write a transaction marker; retrying");
-            tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(MAX_RETRY_DELAY);
-        }
+            Failure::Transient
+        };
+        let ended = Retry::new(BACKOFF, Limit::Never).run(attempt, classify).await;
+        debug_assert!(ended.is_ok(), "these retries have no limit");
     }
 
     /// Makes one attempt to write a marker. It succeeds if the participant has been deleted.

@@ -18,7 +18,9 @@ use super::request::{self, Outgoing};
 use super::settlement::{Attempt, Settlement};
 use crate::delivery::settle::SettleAction;
 use crate::directory::{GroupVersion, PartitionHandle, SubscriptionHandle};
+use crate::error::MessageError;
 use crate::node::Node;
+use crate::retry::{Backoff, Failure, Limit, Retry};
 use crate::route::{Op as _, OpContext};
 use crate::storage::partition_waiters::Audience;
 use crate::subscriptions::pull::{PullPartition, PulledMessage};
@@ -30,7 +32,7 @@ const MAX_PULL: usize = 64;
 /// Time by which a lease exceeds the request timeout, to allow for the ack.
 const GRACE_MS: u64 = 10_000;
 /// Delay after a transient failure, such as a partition that is not configured yet.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
+const BACKOFF: Backoff = Backoff::constant_ms(200);
 /// Minimum poll interval, so that the clock advances between two polls.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum poll interval, because the clock may change.
@@ -112,7 +114,7 @@ impl Pusher {
             }
             Ok(Some(pulled)) => Ok(pulled.messages.into_iter().zip(admitted).collect()),
             // The partition is not configured yet, or its leadership is changing.
-            Ok(None) | Err(_) => Err(Wait::For(RETRY_DELAY)),
+            Ok(None) | Err(_) => Err(Wait::For(BACKOFF.delay(0))),
         }
     }
 
@@ -147,7 +149,7 @@ impl Pusher {
                 tokio::time::sleep(remaining.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await
             }
             Wait::FreeSlot => {
-                let _ = tokio::time::timeout(RETRY_DELAY, self.slots.freed()).await;
+                let _ = tokio::time::timeout(BACKOFF.delay(0), self.slots.freed()).await;
             }
             Wait::Messages(seen, due) => {
                 let audience = Audience::Subscription(self.subscription.entry.id);
@@ -254,24 +256,21 @@ impl Pusher {
     }
 
     async fn apply(&self, message: &PulledMessage, action: SettleAction) {
-        for _ in 0..MAX_SETTLE_ATTEMPTS {
+        let attempt = || {
             let subscription = self.subscription.entry.id;
             let ids = vec![message.ack_id];
-            let op = SettleMessages { subscription, ids, action: action.clone() };
-            match op.run(self.ctx.clone()).await {
-                Ok(_) if action == SettleAction::Ack => {
-                    self.subscription.metrics.settled(1, Duration::ZERO);
-                    return;
-                }
-                Ok(_) => return,
-                Err(error) => {
-                    let offset = message.taken.id;
-                    tracing::debug!(offset, %error, "cannot record the result of a webhook request");
-                }
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+            SettleMessages { subscription, ids, action: action.clone() }.run(self.ctx.clone())
+        };
+        let classify = |error: &MessageError| {
+            let offset = message.taken.id;
+            tracing::debug!(offset, %error, "cannot record the result of a webhook request");
+            Failure::Transient
+        };
         // After the last attempt, the lease expires and the message is redelivered.
+        let retry = Retry::new(BACKOFF, Limit::Attempts(MAX_SETTLE_ATTEMPTS));
+        if retry.run(attempt, classify).await.is_ok() && action == SettleAction::Ack {
+            self.subscription.metrics.settled(1, Duration::ZERO);
+        }
     }
 
     /// Pauses the webhook on all brokers. This pusher waits for the catalog before it pulls again.

@@ -2,7 +2,6 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
 
 use api::auth::Role;
 use axum::extract::Request;
@@ -12,6 +11,7 @@ use broker_core::error::AdminError;
 use broker_core::handlers::base_url;
 use broker_core::handlers::retry_key::RetryKey;
 use broker_core::queues::access::{ReturnError, may_use};
+use broker_core::retry::{Backoff, Failure, Limit, Retry};
 use chassis::Caller;
 use chassis::connections::HttpConsumer;
 use chassis::deadline::Deadline;
@@ -30,7 +30,7 @@ use crate::protocol::{Attempts, Code, Fault, QueueMetadata, QueueNaming, Setting
 
 /// Maximum number of attempts at a change that conflicts with concurrent changes.
 const MAX_ATTEMPTS: u32 = 20;
-const RETRY_DELAY: Duration = Duration::from_millis(25);
+const BACKOFF: Backoff = Backoff::constant_ms(25);
 
 /// The state that all requests share.
 pub(super) struct SharedState {
@@ -136,7 +136,8 @@ impl Call {
         name: &Name,
         mut edit: impl FnMut(&mut Settings) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        for _ in 0..MAX_ATTEMPTS {
+        let mut retry = Retry::new(BACKOFF, Limit::Attempts(MAX_ATTEMPTS));
+        loop {
             let queue = self.broker.node.directory().queue(name)?;
             let before = settings(&queue);
             let mut after = before.clone();
@@ -156,12 +157,12 @@ impl Call {
                 .await
             {
                 Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    tokio::time::sleep(retry.next(modified_concurrently(), Failure::Transient)?)
+                        .await;
                 }
                 result => return result.map(|_changed| ()).map_err(Fault::from),
             }
         }
-        Err(modified_concurrently())
     }
 }
 

@@ -4,7 +4,6 @@
 //! after the last capture, which is the first to which it can be restored.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use archive::{BaseRequest, Frame, Start};
 use bytes::Bytes;
@@ -29,10 +28,11 @@ use crate::backup::plan::{CONCURRENCY, GROUP_TIMEOUT};
 use crate::backup::sessions::RENEW_INTERVAL;
 use crate::backup::source::{SourceReply, Step};
 use crate::backup::{BackupError, Backups, SourceError};
+use crate::retry::{Backoff, Failure, Limit, Retry};
 use crate::storage::state_machine::CatalogMachine;
 
 /// Delay after a batch that an unavailable group has held back.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::constant_ms(100);
 
 /// A base whose groups are captured.
 struct Base {
@@ -195,7 +195,8 @@ impl Base {
     async fn write_changes(&self, output: &Output) -> Result<Cursor, ArchiveError> {
         output.send_frame(&Frame::Part { name: "changes".to_owned(), is_reusable: false }).await?;
         let mut cursor = self.cursor.clone();
-        let mut last_available = Instant::now();
+        let new_retry = || Retry::new(BACKOFF, Limit::Deadline(Instant::now() + READ_TIMEOUT));
+        let mut retry = new_retry();
         while cursor.head.time_ms < self.captured_ms {
             let batch = self.lease.backups().next_batch(cursor).await?;
             cursor = batch.cursor;
@@ -203,9 +204,8 @@ impl Base {
                 output.send(Some(frame)).await?;
             }
             match batch.unavailable {
-                Some(error) if last_available.elapsed() > READ_TIMEOUT => return Err(error),
-                Some(_) => tokio::time::sleep(RETRY_INTERVAL).await,
-                None => last_available = Instant::now(),
+                Some(error) => tokio::time::sleep(retry.next(error, Failure::Transient)?).await,
+                None => retry = new_retry(),
             }
         }
         Ok(cursor)

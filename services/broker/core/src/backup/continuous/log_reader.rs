@@ -13,13 +13,14 @@ use super::cursor::LogPosition;
 use crate::backup::SourceError;
 use crate::backup::format::command_of;
 use crate::node::Node;
+use crate::retry::{Backoff, Failure, Limit, Retry};
 use crate::route::{OpKind, PeerRequest};
 
 /// Time for which one request waits for the leaders of its groups.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent barriers.
 const CONCURRENCY: usize = 256;
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const BACKOFF: Backoff = Backoff::constant_ms(50);
 
 /// The request for the entries of some groups, in order, until they have `max_bytes`.
 #[derive(Serialize, Deserialize)]
@@ -100,14 +101,10 @@ async fn catch_up(groups: &Groups, read: &LogRead, deadline: Instant) -> Result<
     if read.completeness != Completeness::AfterBarrier {
         return Ok(());
     }
-    let barrier = async {
-        loop {
-            match groups.try_barrier(read.group).await {
-                Err(QueryError::NotLeader { .. }) => tokio::time::sleep(RETRY_INTERVAL).await,
-                outcome => return outcome,
-            }
-        }
-    };
+    let classify =
+        |error: &QueryError| Failure::transient_if(matches!(error, QueryError::NotLeader { .. }));
+    let barrier =
+        Retry::new(BACKOFF, Limit::Never).run(|| groups.try_barrier(read.group), classify);
     let outcome = tokio::time::timeout_at(deadline, barrier).await;
     outcome.unwrap_or(Err(QueryError::NotLeader { leader: None }))
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::diagnosis::{Obstacle, ReplicaFinding};
 use super::hosts;
-use super::survey::{REPLICA_TIMEOUT, RETRY_INTERVAL, call};
+use super::survey::{BACKOFF, REPLICA_TIMEOUT, call};
 use crate::cluster::{ClusterAdmin, RecoverReplica};
 use crate::error::AdminError;
 
@@ -111,7 +111,7 @@ impl Reassignment<'_> {
             match call(self.admin, survivor, self.group, RecoverReplica::Force, deadline).await {
                 Ok(report) if report.state.is_some() => return Ok(()),
                 // The broker has yet to apply the catalog entry that gives it the replica.
-                Ok(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
+                Ok(_) if Instant::now() < deadline => BACKOFF.sleep().await,
                 reply => {
                     let broker = self.admin.router.name_of(survivor);
                     tracing::warn!(group = self.group.0, broker, ?reply, "cannot force a replica");

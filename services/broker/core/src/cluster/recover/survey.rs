@@ -15,10 +15,11 @@ use super::hosts;
 use crate::cluster::ClusterAdmin;
 use crate::cluster::recover_replica::{RecoverReplica, ReplicaCondition, ReplicaReport};
 use crate::error::{LogError, MessageError};
+use crate::retry::{Backoff, Failure, Limit, Retry};
 
 /// Time that a broker gets to start a replica, to become reachable, or to respond.
 pub(super) const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const BACKOFF: Backoff = Backoff::constant_ms(50);
 /// Number of groups that are inspected concurrently.
 const CONCURRENCY: usize = 32;
 
@@ -117,17 +118,12 @@ pub(super) async fn call(
     request: RecoverReplica,
     retry_until: Instant,
 ) -> Result<ReplicaReport, MessageError> {
-    loop {
-        let reply = if node == admin.node.id() {
+    let attempt = || async {
+        if node == admin.node.id() {
             request.execute(&admin.node, group).await
         } else {
             admin.router.call(node, group, &request).await
-        };
-        match reply {
-            Err(error) if error.is_retryable() && Instant::now() < retry_until => {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-            reply => return reply,
         }
-    }
+    };
+    Retry::new(BACKOFF, Limit::Deadline(retry_until)).run(attempt, Failure::of).await
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use messaging::ack::AckId;
 use tokio::time::Instant;
 
-use super::{Backoff, Link};
+use super::{Link, RetryState};
 use crate::consumers::ConsumerId;
 use crate::consumers::mailbox::Completion;
 use crate::consumers::ops::StoreAcks;
@@ -31,7 +31,7 @@ pub(super) struct PendingAcks {
     flushes: VecDeque<(u64, Completion)>,
     /// The time by which the acks that are not in flight must be sent.
     linger_until: Option<Instant>,
-    backoff: Backoff,
+    backoff: RetryState,
 }
 
 impl PendingAcks {
@@ -75,7 +75,7 @@ impl PendingAcks {
     pub(super) fn retry_now(&mut self) {
         self.in_flight = 0;
         self.linger_until = None;
-        self.backoff = Backoff::default();
+        self.backoff = RetryState::default();
     }
 
     fn is_due(&mut self, now: Instant) -> bool {
@@ -89,7 +89,7 @@ impl PendingAcks {
         let count = std::mem::take(&mut self.in_flight);
         self.announced.drain(..count);
         self.stored += count as u64;
-        self.backoff = Backoff::default();
+        self.backoff = RetryState::default();
         while self.flushes.front().is_some_and(|(target, _)| *target <= self.stored) {
             self.flushes.pop_front();
         }

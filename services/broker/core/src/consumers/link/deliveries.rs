@@ -6,7 +6,7 @@ use std::time::Duration;
 use messaging::consumers::Settlement;
 use tokio::time::Instant;
 
-use super::{Backoff, Link, LinkLease};
+use super::{Link, LinkLease, RetryState};
 use crate::consumers::mailbox::GetRequest;
 use crate::consumers::ops::{LeasedJob, PollReply};
 use crate::consumers::{AckMode, ConsumerId, Fetched};
@@ -30,7 +30,7 @@ impl Link {
             Ok(reply) => reply,
             Err(error) => return self.fail(&error),
         };
-        self.backoff = Backoff::default();
+        self.backoff = RetryState::default();
         for (message, delivery) in lost {
             if self.leases.get(&message).is_some_and(|lease| lease.ack_id.delivery == delivery) {
                 self.lose(message);

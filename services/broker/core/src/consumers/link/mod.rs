@@ -26,6 +26,7 @@ use crate::delivery::span_links;
 use super::{ConsumerId, EndReason, Lease, Shared};
 use crate::directory::QueueHandle;
 use crate::error::MessageError;
+use crate::retry::Backoff;
 use crate::route::Op;
 use crate::route::served_by::RequestScope;
 use crate::trace::{self, PendingSpan};
@@ -33,10 +34,10 @@ use acks::PendingAcks;
 use updates::Changes;
 
 /// Delay before the first retries of a failed request.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+const FAST_BACKOFF: Backoff = Backoff::constant_ms(20);
 /// Delay between retries once a queue has been unavailable for longer than an election takes.
-const SLOW_RETRY_DELAY: Duration = Duration::from_millis(150);
-/// The number of retries after [`RETRY_DELAY`].
+const SLOW_BACKOFF: Backoff = Backoff::constant_ms(150);
+/// The number of retries after [`FAST_BACKOFF`].
 const FAST_RETRIES: usize = 100;
 /// Interval at which a link without work checks whether it is still needed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,7 +60,7 @@ pub(super) struct Link {
     /// The changes of the update in flight.
     sent: Changes,
     acks: PendingAcks,
-    backoff: Backoff,
+    backoff: RetryState,
     update: Option<Request<UpdateReply>>,
     poll: Option<Request<PollReply>>,
     store: Option<Request<u64>>,
@@ -83,17 +84,17 @@ struct LinkLease {
 
 /// The schedule of the retries of a request.
 #[derive(Default)]
-struct Backoff {
+struct RetryState {
     /// The number of consecutive failures. It also selects the replica to try next.
     failures: usize,
     not_before: Option<Instant>,
 }
 
-impl Backoff {
+impl RetryState {
     fn fail(&mut self) {
         self.failures += 1;
-        let delay = if self.failures <= FAST_RETRIES { RETRY_DELAY } else { SLOW_RETRY_DELAY };
-        self.not_before = Some(Instant::now() + delay);
+        let backoff = if self.failures <= FAST_RETRIES { FAST_BACKOFF } else { SLOW_BACKOFF };
+        self.not_before = Some(Instant::now() + backoff.delay(0));
     }
 
     fn is_waiting(&mut self, now: Instant) -> bool {
@@ -116,7 +117,7 @@ impl Link {
             changes: Changes::default(),
             sent: Changes::default(),
             acks: PendingAcks::default(),
-            backoff: Backoff::default(),
+            backoff: RetryState::default(),
             update: None,
             poll: None,
             store: None,
@@ -281,7 +282,7 @@ impl Link {
     /// Abandons the requests to the former leader, which may never reply.
     fn follow_new_leader(&mut self) {
         self.detach();
-        self.backoff = Backoff::default();
+        self.backoff = RetryState::default();
         self.store = None;
         self.acks.retry_now();
     }

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::node::Node;
+use crate::retry::Backoff;
 
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// The time after a tick for which the gate stays open. It is shorter than the time for which a change
@@ -21,7 +22,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(250);
 const OPEN_TIME: Duration = Duration::from_millis(750);
 /// The time after which the broker continues with the captures that it knows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+const BACKOFF: Backoff = Backoff::constant_ms(20);
 
 pub(super) struct Gate {
     origin: Instant,
@@ -76,7 +77,7 @@ impl Gate {
 
 async fn catch_up(node: &Node) {
     while node.current_directory().await.is_err() {
-        tokio::time::sleep(RETRY_DELAY).await;
+        BACKOFF.sleep().await;
     }
 }
 

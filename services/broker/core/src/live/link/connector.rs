@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use chassis::problem::chain;
 use http::StatusCode;
-use resilience::retry::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -13,8 +12,9 @@ use super::Links;
 use super::handshake::{Connection, HandshakeError};
 use super::peer_table::PeerEntry;
 use super::session::{CloseReason, Session};
+use crate::retry::Backoff;
 
-const BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_secs(1) };
+const BACKOFF: Backoff = Backoff::doubling_ms(10, 500);
 /// Dial interval for a peer whose release has no link. After its upgrade, that peer dials this broker.
 const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(30);
 /// A link that has lasted this long resets the backoff.
@@ -86,7 +86,7 @@ impl Connector {
 async fn dial(links: &Links, peer: &PeerEntry, attempts: &mut u32) -> Connection {
     loop {
         if *attempts > 0 {
-            sleep(BACKOFF.delay(*attempts, rand::random())).await;
+            sleep(BACKOFF.delay(*attempts)).await;
         }
         *attempts = attempts.saturating_add(1);
         let url = peer.url.borrow().clone();

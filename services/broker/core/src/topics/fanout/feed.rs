@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
+use crate::retry::Backoff;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log::{self, Locations, LogCursor, Page, PartitionMessage};
 use crate::storage::partition_waiters::Audience;
@@ -16,7 +17,7 @@ const READ_BYTES: usize = 1 << 20;
 /// Maximum number of messages in one read of a compacted partition.
 const READ_MESSAGES: usize = 1_000;
 /// Delay before retrying a read that found nothing.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+const BACKOFF: Backoff = Backoff::constant_ms(50);
 
 /// Long-polls any replica for the messages after a cursor, as far as that replica has applied them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -45,7 +46,7 @@ impl Op for Feed {
         let reply = chassis::long_poll::wait(next(&ctx, from), wait, None, draining).await;
         if reply.is_none() && draining.is_cancelled() {
             // Keeps the caller from busy polling.
-            tokio::time::sleep(RETRY_DELAY).await;
+            BACKOFF.sleep().await;
         }
         reply.unwrap_or(Ok(FeedReply { messages: Vec::new(), next: from }))
     }
@@ -78,7 +79,7 @@ async fn next(
                 if next.offset > from.offset {
                     return Ok(FeedReply { messages, next });
                 }
-                tokio::time::sleep(RETRY_DELAY).await;
+                BACKOFF.sleep().await;
             }
             Locations::Single(single) => {
                 let (last, _) = single[single.len() - 1];

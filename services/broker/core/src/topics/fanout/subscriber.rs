@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use erased::boxed;
 use futures_util::StreamExt as _;
@@ -16,6 +15,7 @@ use super::tail::{Tail, TailRead};
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::node::Node;
+use crate::retry::Backoff;
 use crate::storage::log::record_bytes;
 use crate::topics::read::{Locate, ReadMessage, ReadPage, Reader, check_offset};
 use crate::topics::stats::PartitionStatsQuery;
@@ -25,7 +25,7 @@ const PAGE_MESSAGES: usize = 100;
 /// Target size of such a page. A subscriber that stops reading keeps one page in memory.
 const PAGE_BYTES: u64 = 128 * 1024;
 /// Delay before a page is read again after the broker was overloaded.
-const OVERLOAD_BACKOFF: Duration = Duration::from_millis(250);
+const OVERLOAD_BACKOFF: Backoff = Backoff::constant_ms(250);
 
 /// A range of events in one batch of a partition.
 #[derive(Debug)]
@@ -224,7 +224,7 @@ impl PartitionSubscriber {
         let page = ReadPage { from: self.offset, max: self.page_len };
         let messages = match self.fanout.router.run_until_available(&self.partition, page).await {
             Err(MessageError::Log(LogError::Overloaded, _)) => {
-                tokio::time::sleep(OVERLOAD_BACKOFF).await;
+                OVERLOAD_BACKOFF.sleep().await;
                 return Ok(None);
             }
             reply => reply?.messages,

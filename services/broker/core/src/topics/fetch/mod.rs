@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Topics;
 use super::batches::{ReadBatches, read_messages};
-use crate::delivery::long_poll::{self, POLL_TIMEOUT_MS, RETRY_DELAY};
+use crate::delivery::long_poll::{self, POLL_BACKOFF, POLL_TIMEOUT_MS};
 use crate::directory::{GroupVersion, PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError};
 use crate::route::served_by::ServedBy;
@@ -182,7 +182,7 @@ impl Topics {
             let wait = WaitOnLeader(seen);
             let outcome = self.router.try_once(partition, &wait, (), 0, &mut ServedBy::None).await;
             if outcome.is_err() {
-                tokio::time::sleep(RETRY_DELAY).await;
+                POLL_BACKOFF.sleep().await;
             }
         })
     }
