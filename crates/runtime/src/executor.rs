@@ -31,6 +31,11 @@ impl Executor {
     }
 }
 
+/// Runs `work` as a request task of the current node, and drops it when the node stops.
+pub fn spawn_until_stop(name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    Executor { name, ends_at_stop: true }.start(work.boxed());
+}
+
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, task: F) {
         self.start(task.boxed());

@@ -8,7 +8,7 @@
 //! | Work | Function | A panic |
 //! | --- | --- | --- |
 //! | A task that the node needs | [`Spawn::spawn_essential`], [`Spawn::spawn_until`] | stops the node |
-//! | A task for one request or connection | [`Spawn::spawn_for_request`], [`Executor`] | ends only that task |
+//! | A task for one request or connection | [`Spawn::spawn_for_request`], [`spawn_until_stop`], [`Executor`] | ends only that task |
 //! | A part of the current task's work | [`spawn`], [`spawn_blocking`] | counts as one of the current task |
 //! | A thread | [`spawn_thread`], [`spawn_low_priority`] | stops the node |
 //!
@@ -30,7 +30,7 @@ mod tasks;
 mod tests;
 mod threads;
 
-pub use executor::Executor;
+pub use executor::{Executor, spawn_until_stop};
 pub use owner::Owner;
 pub use subtask::{Subtask, spawn, spawn_blocking};
 pub use tasks::Spawn;
