@@ -106,6 +106,7 @@ fn append_rate(runtime: &Runtime, dir: &Path, groups: u64, writers: u64) -> (f64
         let mut tasks = JoinSet::new();
         for writer in 0..writers {
             let first = usize::try_from(writer * groups / writers).expect("small");
+            #[expect(clippy::disallowed_methods, reason = "a benchmark is not a node")]
             tasks.spawn(Arc::clone(&shared).append_until(first, start));
         }
         tasks.join_all().await.into_iter().sum()

@@ -7,6 +7,7 @@
 //! - [`snapshot`]: checksummed snapshot files, one per group.
 //! - [`data_dir`]: the manifest and the restore staging area of a data directory.
 //! - `file_system`: the file operations, behind a trait that the simulator also implements.
+//! - `internal`: the file system of the current node, which a simulation replaces.
 //! - `scrub`: the interface of periodic verification.
 //! - `space`: free disk space and the reserve file.
 //! - `types`: the writes, tokens and group state of the log's interface.
@@ -50,6 +51,8 @@ mod compat;
 pub mod data_dir;
 mod error;
 mod file_system;
+#[doc(hidden)]
+pub mod internal;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]

@@ -8,7 +8,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use runtime::simulation;
 use rustix::fs::FallocateFlags;
+
+const SIMULATED_DISK_BYTES: u64 = 1 << 40;
 
 /// Bytes that an unprivileged process can still write to the file system that holds `path`.
 ///
@@ -16,12 +19,36 @@ use rustix::fs::FallocateFlags;
 ///
 /// Fails if `path` is not accessible.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    Ok(disk_space(path)?.available)
+}
+
+/// The size and the free space of a file system, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskSpace {
+    /// The space that an unprivileged process can still write.
+    pub available: u64,
+    /// The size of the file system.
+    pub total: u64,
+}
+
+/// Measures the file system that holds `path`. A simulated disk always reports ample space.
+///
+/// # Errors
+///
+/// Fails if `path` is not accessible.
+pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
+    if simulation::is_active() {
+        return Ok(DiskSpace { available: SIMULATED_DISK_BYTES, total: SIMULATED_DISK_BYTES });
+    }
     let stats = rustix::fs::statvfs(path)?;
-    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    let available = stats.f_bavail.saturating_mul(stats.f_frsize);
+    let total = stats.f_blocks.saturating_mul(stats.f_frsize);
+    Ok(DiskSpace { available, total })
 }
 
 /// The file `reserve` in a data directory. It has no content, only allocated blocks, which a node
-/// releases when its disk is full.
+/// releases when its disk is full. A simulated node has no reserve.
 #[derive(Debug)]
 pub struct SpaceReserve {
     path: PathBuf,
@@ -44,6 +71,9 @@ impl SpaceReserve {
     /// Bytes that [`release`](Self::release) would free.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
+        if simulation::is_active() {
+            return 0;
+        }
         fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks() * 512)
     }
 
@@ -54,7 +84,7 @@ impl SpaceReserve {
             let free = self.path.parent().and_then(|dir| free_bytes(dir).ok());
             free.is_some_and(|free| free / 2 >= self.bytes)
         };
-        if self.bytes == 0 || self.held_bytes() > 0 || !has_space() {
+        if simulation::is_active() || self.bytes == 0 || self.held_bytes() > 0 || !has_space() {
             return;
         }
         let allocate = |file: File| {
@@ -69,7 +99,7 @@ impl SpaceReserve {
 
     /// Returns the reserve to the file system.
     pub fn release(&self) {
-        if fs::remove_file(&self.path).is_ok() {
+        if !simulation::is_active() && fs::remove_file(&self.path).is_ok() {
             tracing::info!("released the disk space reserve");
         }
     }

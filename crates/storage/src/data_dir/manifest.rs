@@ -1,13 +1,13 @@
 //! `manifest.json`: the owner and the required parts of a data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::{DataDirError, STAGING};
-use crate::{FileSystem as _, RealFileSystem};
+use crate::file_system::current::{exists, is_present, read_file, replace_file};
 
 const FILE: &str = "manifest.json";
 const VERSION: u32 = 1;
@@ -77,11 +77,11 @@ impl Manifest {
     ///
     /// Fails if the manifest is unreadable or too new, or if a restore into `dir` is unfinished.
     pub fn load(dir: &Path) -> Result<Option<Self>, DataDirError> {
-        if dir.join(STAGING).exists() {
+        if exists(&dir.join(STAGING)) {
             return Err(DataDirError::UnfinishedRestore { dir: dir.to_owned() });
         }
         let path = dir.join(FILE);
-        let bytes = match std::fs::read(&path) {
+        let bytes = match read_file(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(DataDirError::io("read", &path))?,
         };
@@ -112,6 +112,7 @@ impl Manifest {
         }
         for part in &self.parts {
             let path = dir.join(part);
+            // An empty directory counts as missing, because that is how an unmounted volume looks.
             if !is_present(&path).map_err(DataDirError::io("read", &path))? {
                 return Err(DataDirError::MissingPart { dir, part: part.clone() });
             }
@@ -129,16 +130,11 @@ impl Manifest {
         let path = dir.join(FILE);
         let mut bytes = serde_json::to_vec_pretty(self).expect("a manifest is always serializable");
         bytes.push(b'\n');
-        if std::fs::read(&path).is_ok_and(|stored| stored == bytes) {
+        if read_file(&path).is_ok_and(|stored| stored == bytes) {
             return Ok(());
         }
-        RealFileSystem.replace_file(&path, &bytes).map_err(DataDirError::io("write", &path))
+        replace_file(&path, &bytes).map_err(DataDirError::io("write", &path))
     }
-}
-
-/// An empty directory counts as missing, because that is how an unmounted volume looks.
-fn is_present(path: &Path) -> io::Result<bool> {
-    if path.is_dir() { Ok(path.read_dir()?.next().is_some()) } else { path.try_exists() }
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! The file system abstraction of the log, with explicit durability semantics.
 //!
 //! Services use [`RealFileSystem`]. Tests use `sim::disk::SimDisk`, which loses unsynced data,
-//! tears and reorders writes, flips bits, fills up and fails on demand.
+//! tears and reorders writes, flips bits, fills up and fails on demand. [`current`] selects the file
+//! system of the current node.
 //!
 //! **Invariant:** written data is durable only after [`File::sync_data`], and a create, rename or
 //! remove only after [`FileSystem::sync_dir`].
@@ -9,6 +10,7 @@
 //! **Invariant:** a failed sync is never retried. The kernel may have dropped the dirty pages and
 //! would then report success.
 
+pub(crate) mod current;
 mod read_only;
 mod real;
 

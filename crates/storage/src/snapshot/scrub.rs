@@ -1,9 +1,9 @@
 //! Verification of snapshot files that are in use, and the list of the damaged ones.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use consensus::GroupId;
+use mutex::Mutex;
 use tokio::sync::Notify;
 
 use super::{SnapshotError, SnapshotStore};
@@ -23,13 +23,9 @@ struct DamageState {
 }
 
 impl DamagedSnapshots {
-    fn state(&self) -> MutexGuard<'_, DamageState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that the snapshot of `group` is corrupt or missing, until it is saved or removed.
     pub fn add(&self, group: GroupId) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.groups.insert(group) {
             tracing::error!(%group, "snapshot file is damaged; check the disk");
             state.found += 1;
@@ -38,19 +34,19 @@ impl DamagedSnapshots {
     }
 
     pub(super) fn remove(&self, group: GroupId) {
-        self.state().groups.remove(&group);
+        self.state.lock().groups.remove(&group);
     }
 
     /// Returns the groups, sorted.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
-        self.state().groups.iter().copied().collect()
+        self.state.lock().groups.iter().copied().collect()
     }
 
     /// Returns the number of damaged snapshots found so far, repaired or not.
     #[must_use]
     pub fn found(&self) -> u64 {
-        self.state().found
+        self.state.lock().found
     }
 
     /// Resolves when a group has been added since the previous call.

@@ -6,7 +6,9 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use mutex::Mutex;
 
 use crate::file_system::{File, FileSystem};
 
@@ -30,11 +32,6 @@ struct SealedFile {
     descriptor: Arc<Descriptor>,
 }
 
-/// Locks a mutex. Poisoning is ignored, because no update can panic halfway.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl HandleCache {
     pub(crate) fn new(file_system: Arc<dyn FileSystem>) -> Arc<Self> {
         Arc::new(Self { file_system, open: Mutex::default() })
@@ -49,13 +46,13 @@ impl HandleCache {
 
     /// Counts a descriptor, and closes the oldest one if there are too many.
     fn note_opened(&self, descriptor: &Arc<Descriptor>) {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         open.retain(|other| other.strong_count() > 0);
         open.push_back(Arc::downgrade(descriptor));
         if open.len() > MAX_OPEN_SEGMENTS
             && let Some(oldest) = open.pop_front().and_then(|oldest| oldest.upgrade())
         {
-            *lock(&oldest) = None;
+            *oldest.lock() = None;
         }
     }
 }
@@ -64,14 +61,14 @@ impl SealedFile {
     /// Returns the open file, or `None` if it was deleted. A deleted file reads as an empty one, so
     /// that its entries count as corrupt and are repaired.
     fn open(&self) -> io::Result<Option<Arc<dyn File>>> {
-        if let Some(file) = &*lock(&self.descriptor) {
+        if let Some(file) = &*self.descriptor.lock() {
             return Ok(Some(Arc::clone(file)));
         }
         let file = match self.cache.file_system.open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
-        let was_closed = lock(&self.descriptor).replace(Arc::clone(&file)).is_none();
+        let was_closed = self.descriptor.lock().replace(Arc::clone(&file)).is_none();
         if was_closed {
             self.cache.note_opened(&self.descriptor);
         }

@@ -9,7 +9,7 @@
 //! 4. [`Log::confirm`] when the log is idle, and before shutdown;
 //! 5. [`Log::start_sweep`] periodically.
 //!
-//! The owner is the writer thread of [`Wal`](super::Wal), or a simulation.
+//! The owner is the writer of [`Wal`](super::Wal), or a test.
 //!
 //! **Invariant:** a write is neither visible to readers nor reported as durable before its fsync.
 //!

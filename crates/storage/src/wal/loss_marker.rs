@@ -5,7 +5,9 @@
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use mutex::Mutex;
 
 use crate::error::Fault;
 use crate::file_system::FileSystem;
@@ -36,7 +38,7 @@ impl LossMarker {
 
     /// The position from which writes are missing.
     pub(crate) fn get(&self) -> Option<Fault> {
-        self.fault().clone()
+        self.fault.lock().clone()
     }
 
     /// Durably records a loss, unless an earlier one is recorded.
@@ -44,7 +46,7 @@ impl LossMarker {
         if self.get().is_none() {
             let text = format!("{} {}\n", fault.file, fault.offset);
             self.file_system.replace_file(&self.dir.join(FILE), text.as_bytes())?;
-            *self.fault() = Some(fault);
+            *self.fault.lock() = Some(fault);
         }
         Ok(())
     }
@@ -53,13 +55,9 @@ impl LossMarker {
     pub(crate) fn clear(&self) -> io::Result<()> {
         if self.get().is_some() {
             self.file_system.remove(&self.dir.join(FILE))?;
-            *self.fault() = None;
+            *self.fault.lock() = None;
             self.file_system.sync_dir(&self.dir)?;
         }
         Ok(())
-    }
-
-    fn fault(&self) -> MutexGuard<'_, Option<Fault>> {
-        self.fault.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,11 +1,14 @@
 //! The write-ahead log, and its thread-safe handle [`Wal`].
 //!
 //! - Write path: `writer` (group commit), `admission`, `log`, `batch`, `direct_io`, `segments`.
+//! - Execution: `threads`, or `tasks` in a simulation.
 //! - Read path: `view`, `index`, `read`, `read_ahead`, `handles`.
 //! - Background work: `housekeeping`, `index_file`, `rewrite`, `sweep`, `run_table`, `repair`.
 //! - Startup: `recovery`, `durable_mark`, `loss_marker`, `newest_marker`, `source`.
 //! - On-disk format: `format`, `checkpoint`, `cold`, `codec`.
 
+mod tasks;
+mod threads;
 mod writer;
 
 mod log;
@@ -45,7 +48,6 @@ mod source;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
 
 use consensus::{Entry, GroupId, Index, Term};
 use tokio::sync::watch;
@@ -66,31 +68,26 @@ use crate::types::{Durable, GroupState, IoToken, Write};
 use admission::WriteClass;
 use loss_marker::LossMarker;
 use recovery::OnLoss;
-use writer::{PanicGuard, Shared, Writer, run_jobs};
+use tasks::Tasks;
+use threads::Threads;
+use writer::{Shared, Writer};
 
 /// A shared handle to the log. Dropping the last clone flushes the queue and unlocks the directory.
 #[derive(Clone)]
 pub struct Wal {
-    threads: Arc<Threads>,
+    open: Arc<OpenLog>,
 }
 
-struct Threads {
+struct OpenLog {
     shared: Arc<Shared>,
     loss: LossMarker,
-    writer: Option<JoinHandle<()>>,
-    worker: Option<JoinHandle<()>>,
+    _workers: Workers,
 }
 
-impl Drop for Threads {
-    fn drop(&mut self) {
-        self.shared.stop();
-        // The worker exits when the writer does, which closes the job queue.
-        for thread in [self.writer.take(), self.worker.take()].into_iter().flatten() {
-            if thread.join().is_err() {
-                tracing::error!("a write-ahead log thread panicked");
-            }
-        }
-    }
+#[expect(dead_code, reason = "the fields close the log when they are dropped")]
+enum Workers {
+    Threads(Threads),
+    Tasks(Tasks),
 }
 
 impl Wal {
@@ -123,12 +120,12 @@ impl Wal {
     /// absent. The result survives restarts until [`clear_lost_writes`](Self::clear_lost_writes).
     #[must_use]
     pub fn lost_writes(&self) -> Option<Fault> {
-        self.threads.loss.get()
+        self.open.loss.get()
     }
 
     /// Records that the caller has durably repaired or accepted the loss. Blocks on the disk.
     pub fn clear_lost_writes(&self) -> std::io::Result<()> {
-        self.threads.loss.clear()
+        self.open.loss.clear()
     }
 
     fn open_with(
@@ -140,36 +137,21 @@ impl Wal {
         let (mut log, recovery, loss) = Log::open_with(file_system, dir, config, on_loss)?;
         let shared = Arc::new(Shared::new(&mut log));
         let (writer, jobs) = Writer::new(log, Arc::clone(&shared));
-        let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
-            let started = thread::Builder::new().name(name.to_owned()).spawn(run);
-            started.map_err(|source| OpenError::Io {
-                action: "start a thread for",
-                path: dir.to_owned(),
-                source,
-            })
+        let workers = if let Some(host) = runtime::simulation::host() {
+            let disk_delay = Arc::new(move || host.disk_delay());
+            Workers::Tasks(Tasks::start(disk_delay, &shared, writer, jobs, dir))
+        } else {
+            let action = "start a thread for";
+            let failed = |source| OpenError::Io { action, path: dir.to_owned(), source };
+            Workers::Threads(Threads::start(&shared, writer, jobs, dir).map_err(failed)?)
         };
-        let worker_shared = Arc::clone(&shared);
-        let panic_guard = || PanicGuard { shared: Arc::clone(&shared), dir: dir.to_owned() };
-        let writer_guard = panic_guard();
-        let worker_guard = panic_guard();
-        let mut threads = Threads { shared, loss, writer: None, worker: None };
-        let housekeep = move || {
-            let _guard = worker_guard;
-            run_jobs(&worker_shared, &jobs);
-        };
-        let write = move || {
-            let _guard = writer_guard;
-            writer.run();
-        };
-        threads.worker = Some(spawn("wal-tidy", Box::new(housekeep))?);
-        threads.writer = Some(spawn("wal-write", Box::new(write))?);
-        Ok((Self { threads: Arc::new(threads) }, recovery))
+        Ok((Self { open: Arc::new(OpenLog { shared, loss, _workers: workers }) }, recovery))
     }
 
     /// Atomically queues writes and returns the token that [`durable`](Self::durable) reports once
     /// they are synced. Never waits for the disk. Readers see the writes when they are durable.
     pub fn submit(&self, mut writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.threads.shared.submit(&mut writes, WriteClass::Grow)
+        self.open.shared.submit(&mut writes, WriteClass::Grow)
     }
 
     /// Like [`submit`](Self::submit), for space-reclaiming entries such as acks and deletes. They
@@ -181,20 +163,20 @@ impl Wal {
     /// Like [`submit_freeing`](Self::submit_freeing), but leaves rejected writes to the caller for a
     /// retry. `writes` is empty if they are accepted.
     pub fn try_submit_freeing(&self, writes: &mut Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.threads.shared.submit(writes, WriteClass::Free)
+        self.open.shared.submit(writes, WriteClass::Free)
     }
 
     /// Checks that `bytes` of entries would be accepted now, for a caller that must know before it
     /// assigns their indexes. `freeing` selects the rule of
     /// [`submit_freeing`](Self::submit_freeing).
     pub fn room_for(&self, bytes: usize, freeing: bool) -> Result<(), SubmitError> {
-        self.threads.shared.room_for(bytes, freeing)
+        self.open.shared.room_for(bytes, freeing)
     }
 
     /// Subscribes to the durability watermark.
     #[must_use]
     pub fn durable(&self) -> watch::Receiver<Durable> {
-        self.threads.shared.durable.subscribe()
+        self.open.shared.durable.subscribe()
     }
 
     /// Waits until `token` is durable. Returns the error if the log has failed.
@@ -207,14 +189,14 @@ impl Wal {
     /// Returns a handle to the current log sequence number. It does not keep the log open.
     #[must_use]
     pub fn durable_lsn(&self) -> DurableLsn {
-        self.threads.shared.lsn.clone()
+        self.open.shared.lsn.clone()
     }
 
     /// Subscribes to the failure of the log. Unlike [`durable`](Self::durable), it does not wake
     /// the receiver for every batch.
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<Arc<WriteError>>> {
-        self.threads.shared.failure.subscribe()
+        self.open.shared.failure.subscribe()
     }
 
     /// Reads live entries starting at `from`, skipping compacted ones: up to `max_bytes` of
@@ -228,7 +210,7 @@ impl Wal {
         from: Index,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ReadError> {
-        self.checked(self.threads.shared.view.read(group, from, max_bytes))
+        self.checked(self.open.shared.view.read(group, from, max_bytes))
     }
 
     /// Like [`read`](Self::read), but may return commands with an empty payload, which is then
@@ -239,14 +221,14 @@ impl Wal {
         from: Index,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ReadError> {
-        self.checked(self.threads.shared.view.read_outline(group, from, max_bytes))
+        self.checked(self.open.shared.view.read_outline(group, from, max_bytes))
     }
 
     /// Makes admission reject further writes to a group in which a read found corruption.
     fn checked(&self, read: Result<Vec<Entry>, ReadError>) -> Result<Vec<Entry>, ReadError> {
         if let Err(ReadError::Corrupt { group, file, offset }) = &read {
             let file = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            self.threads.shared.mark(*group, Fault { file, offset: *offset });
+            self.open.shared.mark(*group, Fault { file, offset: *offset });
         }
         read
     }
@@ -259,38 +241,38 @@ impl Wal {
         ranges: &[RangeInclusive<Index>],
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ReadError> {
-        self.checked(self.threads.shared.view.read_ranges(group, ranges, max_bytes))
+        self.checked(self.open.shared.view.read_ranges(group, ranges, max_bytes))
     }
 
     /// Like [`read`](Self::read), from the tail cache only. Returns `None` if the first entry is
     /// not cached.
     #[must_use]
     pub fn cached(&self, group: GroupId, from: Index, max_bytes: usize) -> Option<Vec<Entry>> {
-        self.threads.shared.view.cached(group, from, max_bytes)
+        self.open.shared.view.cached(group, from, max_bytes)
     }
 
     /// Returns the durable state of a group.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<GroupState> {
-        self.threads.shared.view.group(group)
+        self.open.shared.view.group(group)
     }
 
     /// Returns [`GroupState::filling`] without copying the rest of the state.
     #[must_use]
     pub fn is_filling(&self, group: GroupId) -> bool {
-        self.threads.shared.view.is_filling(group)
+        self.open.shared.view.is_filling(group)
     }
 
     /// Returns all groups, sorted.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
-        self.threads.shared.view.groups()
+        self.open.shared.view.groups()
     }
 
     /// The term of a live entry, or of the one before the first. Never touches the disk.
     #[must_use]
     pub fn term(&self, group: GroupId, index: Index) -> Option<Term> {
-        self.threads.shared.view.term(group, index)
+        self.open.shared.view.term(group, index)
     }
 
     /// Returns the parts of `wanted` that are not in the log, as sorted, disjoint ranges. For an
@@ -301,7 +283,7 @@ impl Wal {
         group: GroupId,
         wanted: &[RangeInclusive<Index>],
     ) -> Vec<RangeInclusive<Index>> {
-        self.threads.shared.view.missing(group, wanted)
+        self.open.shared.view.missing(group, wanted)
     }
 
     /// Estimates the bytes of the entries that a compaction up to `through` would drop, if it keeps
@@ -313,50 +295,50 @@ impl Wal {
         through: Index,
         keep: &[RangeInclusive<Index>],
     ) -> u64 {
-        self.threads.shared.view.compactable_bytes(group, through, keep)
+        self.open.shared.view.compactable_bytes(group, through, keep)
     }
 
     /// Estimates the size of a group's live entries after index `after`, including their record
     /// headers. Never touches the disk.
     #[must_use]
     pub fn bytes_after(&self, group: GroupId, after: Index) -> u64 {
-        self.threads.shared.view.bytes_after(group, after)
+        self.open.shared.view.bytes_after(group, after)
     }
 
     /// Returns the groups whose uncompacted entries pin the oldest `segments` segments, oldest
     /// segment first. Snapshotting them releases those segments. O(groups); never touches the disk.
     #[must_use]
     pub fn pinning(&self, segments: usize) -> Vec<GroupId> {
-        self.threads.shared.view.pinning(segments)
+        self.open.shared.view.pinning(segments)
     }
 
     /// Deletes, in the background, recycled segments that the log does not need to accept writes.
     /// Call it when other files on the same disk need the space.
     pub fn shrink(&self) {
-        self.threads.shared.shrink_to(housekeeping::SPARES);
+        self.open.shared.shrink_to(housekeeping::SPARES);
     }
 
     /// Like [`shrink`](Self::shrink), but keeps only the spare that space-reclaiming writes need.
     /// Set [`keep_free`](Self::keep_free) first, or the log allocates the other one again.
     pub fn shrink_to_reserve(&self) {
-        self.threads.shared.shrink_to(1);
+        self.open.shared.shrink_to(1);
     }
 
     /// Leaves `bytes` of the real file system to other files: the log reports a full disk instead of
     /// taking that space for a second spare segment.
     pub fn keep_free(&self, bytes: u64) {
-        self.threads.shared.keep_free(bytes);
+        self.open.shared.keep_free(bytes);
     }
 
     /// Allows or forbids new run tables, which keep the checkpoints of a log with many groups small.
     /// They are forbidden until this call, because releases up to 0.2.0 reject a log that has one.
     pub fn allow_run_tables(&self, is_allowed: bool) {
-        self.threads.shared.allow_run_tables(is_allowed);
+        self.open.shared.allow_run_tables(is_allowed);
     }
 
     /// Counters and sizes, as of the last batch. It takes time in proportion to the number of segments.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        self.threads.shared.stats()
+        self.open.shared.stats()
     }
 }

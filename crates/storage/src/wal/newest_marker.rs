@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::format::{hot_file_name, parse_name};
 use super::log::Log;
-use crate::file_system::{FileSystem as _, RealFileSystem};
+use crate::file_system::current::file_system;
 
 const SUFFIX: &str = ".newest";
 
@@ -71,7 +71,7 @@ impl WalFiles {
     ///
     /// Fails if the directory cannot be listed.
     pub fn inspect(dir: &Path) -> io::Result<Self> {
-        let names = match RealFileSystem.list(dir) {
+        let names = match file_system().list(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             names => names?,
         };
@@ -91,7 +91,7 @@ mod tests {
     use consensus::{Entry, GroupId, Index, Term};
 
     use super::*;
-    use crate::{Config, SubmitError, Wal, Write};
+    use crate::{Config, FileSystem as _, RealFileSystem, SubmitError, Wal, Write};
 
     #[test]
     fn newest_segment_removed_after_rotation_is_reported() {

@@ -9,6 +9,9 @@ use crate::file_system::{File, read_tolerant};
 /// Read-ahead size, so that small records do not cost a system call each.
 const READ_AHEAD: usize = 256 * 1024;
 
+/// The run of zeros that [`for_each_sector`] skips.
+static ZEROS: [u8; 16 * 1024] = [0; 16 * 1024];
+
 /// A sequence of bytes with random access.
 pub(crate) trait Source {
     fn size(&self) -> u64;
@@ -80,7 +83,7 @@ impl Source for FileSource {
 }
 
 /// Calls `each` with every sector from `from` on, which must be the start of one; the last may be
-/// shorter.
+/// shorter. Long runs of zeros are skipped, because they are most of a new segment.
 pub(crate) fn for_each_sector(
     source: &mut impl Source,
     from: u64,
@@ -88,13 +91,15 @@ pub(crate) fn for_each_sector(
 ) -> io::Result<()> {
     let mut at = from;
     while at < source.size() {
-        let chunk = source.get(at, READ_AHEAD)?;
+        let chunk = source.get(at, ZEROS.len())?;
         if chunk.is_empty() {
             break;
         }
         let len = chunk.len() as u64;
-        for (number, sector) in chunk.chunks(SECTOR as usize).enumerate() {
-            each(at + number as u64 * SECTOR, sector);
+        if chunk != ZEROS {
+            for (number, sector) in chunk.chunks(SECTOR as usize).enumerate() {
+                each(at + number as u64 * SECTOR, sector);
+            }
         }
         at += len;
     }

@@ -2,9 +2,10 @@
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use consensus::{Entry, GroupId, Index, Term};
+use mutex::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::format::file_name;
 use super::index::ranges::{Ranges, Span};
@@ -49,14 +50,13 @@ impl LogView {
         Self { waits_for_repair: false, ..self.clone() }
     }
 
-    /// Locks the state for a lookup. Poisoning is ignored, because a panic leaves the state as of
-    /// the last complete operation.
+    /// Locks the state for a lookup.
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     pub(crate) fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 
     /// Returns the durable state of a group.

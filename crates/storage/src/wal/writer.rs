@@ -1,16 +1,17 @@
-//! Group commit: the write queue, and the writer thread that owns the log.
+//! Group commit: the write queue, and the writer that owns the log.
 //!
 //! There is no timer: a batch consists of the submits that arrived during the previous fsync. A
 //! single client pays one fsync per write, and concurrent clients share it.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
+use mutex::{Condvar, Mutex};
+use tokio::sync::mpsc::{self, Receiver, Sender};
+use tokio::sync::{Notify, watch};
 
 use super::admission::{Admission, WriteClass, encoded_len};
 use super::durable_mark::DurableMark;
@@ -49,15 +50,17 @@ impl DurableLsn {
     }
 }
 
-/// The state that the handles, the writer and the housekeeping thread share.
+/// The state that the handles, the writer and the housekeeping jobs share.
 pub(crate) struct Shared {
     pub(crate) view: LogView,
     pub(crate) file_system: Arc<dyn FileSystem>,
     pub(crate) config: Config,
     pub(crate) lsn: DurableLsn,
     queue: Mutex<Queue>,
-    /// Wakes the writer.
-    wake: Condvar,
+    /// Wakes a writer that runs on a thread.
+    wake_thread: Condvar,
+    /// Wakes a writer that runs as a task.
+    pub(crate) wake_task: Notify,
     control: JobControl,
     pub(crate) durable: watch::Sender<Durable>,
     /// Separate from `durable`, so that its receivers are not woken by every batch.
@@ -76,11 +79,21 @@ struct Queue {
     shrink_to: Option<usize>,
     replacement: Option<Replacement>,
     allows_run_tables: bool,
-    /// The writer waits for [`Shared::wake`], and no submit has woken it yet.
+    /// The writer waits for work, and no submit has woken it yet.
     is_writer_waiting: bool,
     stopping: bool,
     failed: bool,
     stats: Stats,
+}
+
+impl Queue {
+    /// Returns true if the writer has no work, and records that the next submit must wake it.
+    fn must_wait(&mut self, log: &Log) -> bool {
+        let has_input = !self.submits.is_empty() || self.done.is_some() || self.stopping;
+        let has_request = self.shrink_to.is_some() || self.replacement.is_some();
+        self.is_writer_waiting = !has_input && !has_request && log.staged_bytes() == 0;
+        self.is_writer_waiting
+    }
 }
 
 /// The writes of one call of [`Shared::submit`].
@@ -140,16 +153,12 @@ impl Shared {
             config: log.config.clone(),
             lsn: DurableLsn(Arc::new(AtomicU64::new(log.active.position.lsn))),
             queue: Mutex::new(queue),
-            wake: Condvar::new(),
+            wake_thread: Condvar::new(),
+            wake_task: Notify::new(),
             control: JobControl::default(),
             durable: watch::Sender::new(Durable::default()),
             failure: watch::Sender::new(None),
         }
-    }
-
-    /// Locks the queue. Poisoning is ignored, because no update can panic halfway.
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes the writes if it accepts them.
@@ -163,7 +172,7 @@ impl Shared {
         if bytes > max {
             return Err(SubmitError::TooLarge { bytes, max });
         }
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         if queue.failed || queue.stopping {
             return Err(SubmitError::Failed);
         }
@@ -179,13 +188,13 @@ impl Shared {
         // A notification is a system call even if no thread waits.
         if std::mem::take(&mut queue.is_writer_waiting) {
             drop(queue);
-            self.wake.notify_one();
+            self.wake_writer();
         }
         Ok(token)
     }
 
     pub(crate) fn room_for(&self, bytes: usize, freeing: bool) -> Result<(), SubmitError> {
-        let queue = self.queue();
+        let queue = self.queue.lock();
         let max = self.config.queue_bytes;
         if queue.failed || queue.stopping {
             return Err(SubmitError::Failed);
@@ -197,11 +206,11 @@ impl Shared {
     }
 
     pub(crate) fn mark(&self, group: consensus::GroupId, fault: Fault) {
-        self.queue().admission.mark(group, fault);
+        self.queue.lock().admission.mark(group, fault);
     }
 
     pub(crate) fn stats(&self) -> Stats {
-        let queue = self.queue();
+        let queue = self.queue.lock();
         let counters = Stats { queue_bytes: queue.bytes as u64, ..queue.stats.clone() };
         drop(queue);
         counters.with_segments(&self.view.state())
@@ -209,8 +218,8 @@ impl Shared {
 
     /// Rejects further submits and notifies all waiters.
     fn fail(&self, error: Arc<WriteError>) {
-        self.queue().failed = true;
-        self.queue().replacement = None;
+        self.queue.lock().failed = true;
+        self.queue.lock().replacement = None;
         self.failure.send_modify(|failure| {
             failure.get_or_insert_with(|| Arc::clone(&error));
         });
@@ -221,9 +230,9 @@ impl Shared {
 
     /// Makes the writer flush the queue and exit.
     pub(crate) fn stop(&self) {
-        self.queue().stopping = true;
+        self.queue.lock().stopping = true;
         self.control.cancel.store(true, Ordering::Relaxed);
-        self.wake.notify_one();
+        self.wake_writer();
     }
 
     pub(crate) fn keep_free(&self, bytes: u64) {
@@ -232,23 +241,30 @@ impl Shared {
 
     /// Takes effect with the next batch.
     pub(crate) fn allow_run_tables(&self, is_allowed: bool) {
-        self.queue().allows_run_tables = is_allowed;
+        self.queue.lock().allows_run_tables = is_allowed;
     }
 
     pub(crate) fn shrink_to(&self, spares: usize) {
-        self.queue().shrink_to = Some(spares);
-        self.wake.notify_one();
+        self.queue.lock().shrink_to = Some(spares);
+        self.wake_writer();
     }
 
     pub(crate) fn replace(&self, replacement: Replacement) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         queue.replacement = (!queue.failed).then_some(replacement);
-        self.wake.notify_one();
+        self.wake_writer();
     }
 
-    fn job_done(&self, done: JobDone) {
-        self.queue().done = Some(done);
-        self.wake.notify_one();
+    /// Runs a housekeeping job and passes its result to the writer.
+    pub(crate) fn run_job(&self, job: Job) {
+        let done = job.run(&self.control);
+        self.queue.lock().done = Some(done);
+        self.wake_writer();
+    }
+
+    fn wake_writer(&self) {
+        self.wake_thread.notify_one();
+        self.wake_task.notify_one();
     }
 }
 
@@ -257,17 +273,23 @@ pub(crate) struct Writer {
     log: Log,
     newest: NewestMarker,
     mark: DurableMark,
-    jobs: SyncSender<Job>,
+    jobs: Sender<Job>,
     /// The time of the last allocation attempt on a full disk.
     retried: Instant,
     /// The start of the last sweep.
     swept: Instant,
 }
 
-/// Fails the log if its thread panics, so that no caller waits forever.
+/// Fails the log if its thread panics, so that no caller waits forever, even outside a node.
 pub(crate) struct PanicGuard {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) dir: PathBuf,
+    shared: Arc<Shared>,
+    dir: PathBuf,
+}
+
+impl PanicGuard {
+    pub(crate) fn new(shared: &Arc<Shared>, dir: &Path) -> Self {
+        Self { shared: Arc::clone(shared), dir: dir.to_owned() }
+    }
 }
 
 impl Drop for PanicGuard {
@@ -281,7 +303,7 @@ impl Drop for PanicGuard {
 }
 
 /// The work that the writer took from the queue.
-struct Input {
+pub(crate) struct Input {
     submits: VecDeque<Vec<Write>>,
     bytes: usize,
     done: Option<JobDone>,
@@ -291,64 +313,75 @@ struct Input {
 }
 
 impl Writer {
-    /// Creates the writer, and the job queue for [`run_jobs`].
+    /// Creates the writer, and the queue of the jobs for [`Shared::run_job`].
     pub(crate) fn new(log: Log, shared: Arc<Shared>) -> (Self, Receiver<Job>) {
-        // The log issues one job at a time, so sending never blocks.
-        let (jobs, receiver) = sync_channel(1);
+        // The log issues one job at a time, so the queue is never full.
+        let (jobs, receiver) = mpsc::channel(1);
         let newest = NewestMarker::open(&log);
         let mark = DurableMark::default();
         (Self { shared, log, newest, mark, jobs, retried: now(), swept: now() }, receiver)
     }
 
-    /// Runs until the handles are gone or the log fails.
+    /// Runs until the handles are gone or the log fails. Blocks while it has no work.
     pub(crate) fn run(mut self) {
-        if let Err(error) = self.write_until_stopped() {
-            self.shared.fail(error);
-        }
-    }
-
-    fn write_until_stopped(&mut self) -> Result<(), Arc<WriteError>> {
-        loop {
-            self.retry_allocation()?;
-            if self.swept.elapsed() >= SWEEP_INTERVAL {
-                self.swept = now();
-                self.log.start_sweep();
-            }
-            self.log.seal_damaged_segment()?;
-            self.dispatch_job()?;
-            let input = self.take();
-            let is_last = input.stopping && input.submits.is_empty();
-            self.handle(input)?;
-            if is_last {
-                return self.log.confirm();
+        while let Some(max_wait) = self.start_round() {
+            let is_idle = self.wait(max_wait);
+            let input = self.take(is_idle);
+            if self.finish_round(input).is_none() {
+                return;
             }
         }
     }
 
-    /// Waits for work and takes up to one batch from the queue.
-    fn take(&mut self) -> Input {
-        let max_wait = match (self.log.is_confirmed(), self.log.is_full()) {
+    /// Does the periodic work and issues the next job. Returns the longest time for which the writer
+    /// may then wait, or `None` if the log has failed.
+    pub(crate) fn start_round(&mut self) -> Option<Duration> {
+        self.maintain().map_err(|error| self.shared.fail(error)).ok()?;
+        Some(match (self.log.is_confirmed(), self.log.is_full()) {
             (false, _) => CONFIRM_DELAY,
             (true, true) => DISK_FULL_RETRY_INTERVAL,
             (true, false) => SWEEP_INTERVAL.saturating_sub(self.swept.elapsed()),
-        };
-        let mut is_idle = false;
-        let mut queue = self.shared.queue();
-        loop {
-            let has_input = !queue.submits.is_empty() || queue.done.is_some() || queue.stopping;
-            let has_request = queue.shrink_to.is_some() || queue.replacement.is_some();
-            if has_input || has_request || self.log.staged_bytes() > 0 {
-                break;
-            }
-            queue.is_writer_waiting = true;
-            let waited = self.shared.wake.wait_timeout(queue, max_wait);
-            let (guard, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-            queue = guard;
-            is_idle = timeout.timed_out();
-            if is_idle {
-                break;
-            }
+        })
+    }
+
+    /// Writes one batch. Returns `None` if it was the last one, or if the log has failed.
+    pub(crate) fn finish_round(&mut self, input: Input) -> Option<()> {
+        let is_last = input.stopping && input.submits.is_empty();
+        let mut written = self.handle(input);
+        if is_last {
+            written = written.and_then(|()| self.log.confirm());
         }
+        written.map_err(|error| self.shared.fail(error)).ok()?;
+        (!is_last).then_some(())
+    }
+
+    fn maintain(&mut self) -> Result<(), Arc<WriteError>> {
+        self.retry_allocation()?;
+        if self.swept.elapsed() >= SWEEP_INTERVAL {
+            self.swept = now();
+            self.log.start_sweep();
+        }
+        self.log.seal_damaged_segment()?;
+        self.dispatch_job()
+    }
+
+    /// Blocks until there is work. Returns true if `max_wait` passed first.
+    fn wait(&self, max_wait: Duration) -> bool {
+        let queue = self.shared.queue.lock();
+        let must_wait = |queue: &mut Queue| queue.must_wait(&self.log);
+        let (_queue, timeout) =
+            self.shared.wake_thread.wait_timeout_while(queue, max_wait, must_wait);
+        timeout.timed_out()
+    }
+
+    /// Returns true if there is no work. The next work then notifies [`Shared::wake_task`].
+    pub(crate) fn must_wait(&self) -> bool {
+        self.shared.queue.lock().must_wait(&self.log)
+    }
+
+    /// Takes up to one batch from the queue. `is_idle` is true if the wait for work timed out.
+    pub(crate) fn take(&mut self, is_idle: bool) -> Input {
+        let mut queue = self.shared.queue.lock();
         queue.is_writer_waiting = false;
         self.log.allow_run_tables(queue.allows_run_tables);
         if let Some(spares) = queue.shrink_to.take() {
@@ -411,7 +444,7 @@ impl Writer {
         self.shared.control.hurry.store(self.log.needs_spare_urgently(), Ordering::Relaxed);
         let space = SpaceCheck::of(&self.log);
         let stats = self.log.counters();
-        let mut queue = self.shared.queue();
+        let mut queue = self.shared.queue.lock();
         queue.bytes -= written;
         queue.space = space;
         queue.stats = stats;
@@ -443,11 +476,4 @@ impl Writer {
 #[expect(clippy::disallowed_methods, reason = "times fsyncs, sweeps and allocation retries")]
 fn now() -> Instant {
     Instant::now()
-}
-
-/// Runs housekeeping jobs until the writer exits.
-pub(crate) fn run_jobs(shared: &Shared, jobs: &Receiver<Job>) {
-    while let Ok(job) = jobs.recv() {
-        shared.job_done(job.run(&shared.control));
-    }
 }

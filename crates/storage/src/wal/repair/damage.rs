@@ -1,9 +1,10 @@
 //! The list of damaged segments, and the reads that wait for their repair.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use mutex::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use crate::error::Fault;
@@ -35,12 +36,8 @@ struct DamageState {
 pub struct RepairSession(Arc<DamageList>);
 
 impl DamageList {
-    fn state(&self) -> MutexGuard<'_, DamageState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn add(&self, segment: u64, fault: Fault) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.segments.contains_key(&segment) {
             tracing::error!(%fault, "WAL segment is damaged; check the disk");
             state.found += 1;
@@ -51,23 +48,23 @@ impl DamageList {
 
     /// Forgets a segment that is being deleted. Returns true if it was damaged.
     pub(crate) fn remove(&self, segment: u64) -> bool {
-        self.state().segments.remove(&segment).is_some()
+        self.state.lock().segments.remove(&segment).is_some()
     }
 
     pub(crate) fn contains(&self, segment: u64) -> bool {
-        self.state().segments.contains_key(&segment)
+        self.state.lock().segments.contains_key(&segment)
     }
 
     pub(super) fn faults(&self) -> Vec<Fault> {
-        self.state().segments.values().cloned().collect()
+        self.state.lock().segments.values().cloned().collect()
     }
 
     pub(super) fn found(&self) -> u64 {
-        self.state().found
+        self.state.lock().found
     }
 
     pub(crate) fn has_session(&self) -> bool {
-        self.state().has_session
+        self.state.lock().has_session
     }
 
     pub(crate) fn notify(&self) {
@@ -75,20 +72,23 @@ impl DamageList {
     }
 
     /// Blocks until a round that starts after this call has ended. Returns false on a timeout, or if
-    /// the session ends first.
+    /// the session ends first. In a simulation it only requests the round, which needs the same thread.
     pub(crate) fn wait_for_round(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let round = state.started_rounds + 1;
         self.notify();
+        if runtime::simulation::is_active() {
+            return false;
+        }
         let is_pending = |state: &mut DamageState| state.has_session && state.ended_rounds < round;
-        let waited = self.round_ended.wait_timeout_while(state, MAX_WAIT, is_pending);
-        waited.unwrap_or_else(PoisonError::into_inner).0.ended_rounds >= round
+        let (state, _) = self.round_ended.wait_timeout_while(state, MAX_WAIT, is_pending);
+        state.ended_rounds >= round
     }
 }
 
 impl RepairSession {
     pub(super) fn new(list: Arc<DamageList>) -> Self {
-        list.state().has_session = true;
+        list.state.lock().has_session = true;
         Self(list)
     }
 
@@ -100,9 +100,9 @@ impl RepairSession {
 
     /// Runs one attempt to repair all damaged segments, and then resumes the waiting reads.
     pub async fn round(&self, repair: impl Future<Output = ()>) {
-        self.0.state().started_rounds += 1;
+        self.0.state.lock().started_rounds += 1;
         repair.await;
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.ended_rounds = state.started_rounds;
         self.0.round_ended.notify_all();
     }
@@ -110,7 +110,7 @@ impl RepairSession {
 
 impl Drop for RepairSession {
     fn drop(&mut self) {
-        self.0.state().has_session = false;
+        self.0.state.lock().has_session = false;
         self.0.round_ended.notify_all();
     }
 }

@@ -47,13 +47,13 @@ impl Wal {
     /// Makes reads wait for the caller's repairs. A log has at most one session at a time.
     #[must_use]
     pub fn repair_session(&self) -> RepairSession {
-        RepairSession::new(Arc::clone(&self.threads.shared.view.damage))
+        RepairSession::new(Arc::clone(&self.open.shared.view.damage))
     }
 
     /// Returns the first known damage of each damaged segment.
     #[must_use]
     pub fn damaged_segments(&self) -> Vec<Fault> {
-        self.threads.shared.view.damage.faults()
+        self.open.shared.view.damage.faults()
     }
 
     /// Like [`read_ranges`](Self::read_ranges), but fails with [`ReadError::Io`] instead of waiting
@@ -64,7 +64,7 @@ impl Wal {
         ranges: &[RangeInclusive<Index>],
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ReadError> {
-        self.checked(self.threads.shared.view.without_waits().read_ranges(group, ranges, max_bytes))
+        self.checked(self.open.shared.view.without_waits().read_ranges(group, ranges, max_bytes))
     }
 
     /// Returns the live entries in the segment of `fault` that cannot be read, except those of
@@ -74,7 +74,7 @@ impl Wal {
         fault: &Fault,
     ) -> io::Result<BTreeMap<GroupId, Vec<RangeInclusive<Index>>>> {
         let segment = parse_name(&fault.file).map(|name| name.number);
-        let plans = plans(&self.threads.shared.view.state(), segment.as_slice());
+        let plans = plans(&self.open.shared.view.state(), segment.as_slice());
         let mut unreadable: BTreeMap<_, Vec<RangeInclusive<Index>>> = BTreeMap::new();
         for plan in plans {
             plan.visit_damaged(&mut |index, entry| {
@@ -101,13 +101,13 @@ impl Wal {
         let copies =
             copies.into_iter().map(|(group, entry)| ((group, entry.index), entry)).collect();
         let (done, ended) = oneshot::channel();
-        self.threads.shared.replace(Replacement { segment, copies, done });
+        self.open.shared.replace(Replacement { segment, copies, done });
         let _dropped = ended.await;
-        let state = self.threads.shared.view.state();
+        let state = self.open.shared.view.state();
         let is_gone = !state.segments.contains_key(&segment) && !state.uses_run_table(segment);
         if is_gone {
             // A table that only an older checkpoint refers to is not deleted yet.
-            self.threads.shared.view.damage.remove(segment);
+            self.open.shared.view.damage.remove(segment);
         }
         is_gone
     }
@@ -115,7 +115,7 @@ impl Wal {
 
 impl Scrub for Wal {
     fn scrub(&self, pace: &mut dyn FnMut(u64) -> bool) -> io::Result<()> {
-        let shared = &self.threads.shared;
+        let shared = &self.open.shared;
         verify::scrub(&shared.view, &*shared.file_system, pace)
     }
 
@@ -124,6 +124,6 @@ impl Scrub for Wal {
     }
 
     fn damage_found(&self) -> u64 {
-        self.threads.shared.view.damage.found()
+        self.open.shared.view.damage.found()
     }
 }
