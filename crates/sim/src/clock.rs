@@ -1,7 +1,9 @@
 //! Virtual time: a manually advanced clock, and node clocks that drift.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+
+use mutex::Mutex;
 
 use crate::rng::Rng;
 
@@ -30,7 +32,7 @@ impl Clock {
     /// Returns the current time.
     #[must_use]
     pub fn now(&self) -> Instant {
-        *self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.now.lock()
     }
 
     /// Returns the time since [`start`].
@@ -41,7 +43,7 @@ impl Clock {
 
     /// Advances the clock and all its clones.
     pub fn advance(&self, by: Duration) {
-        *self.now.lock().unwrap_or_else(PoisonError::into_inner) += by;
+        *self.now.lock() += by;
     }
 }
 

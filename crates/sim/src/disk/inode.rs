@@ -2,66 +2,101 @@
 //! them.
 
 use super::SECTOR;
+use super::contents::Contents;
 use crate::rng::Rng;
 
+/// Number of unsynced changes beyond which the older half reaches the disk, as in the kernel's
+/// writeback. It bounds the memory of a file that is never synced.
+const UNSYNCED_MAX: usize = 4096;
+
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Inode {
-    pub(crate) current: Vec<u8>,
-    durable: Vec<u8>,
+pub(super) struct Inode {
+    pub(super) current: Contents,
+    durable: Contents,
     unsynced: Vec<Change>,
+    /// No name refers to the file, and no crash can restore one. Only a handle keeps it.
+    pub(super) is_unlinked: bool,
 }
 
 #[derive(Clone, Debug)]
 enum Change {
-    Write { at: usize, bytes: Vec<u8> },
+    Write { at: usize, bytes: Contents },
     Allocate(usize),
+    Truncate,
 }
 
 impl Inode {
-    pub(crate) fn with_contents(bytes: Vec<u8>) -> Self {
-        Self { current: bytes.clone(), durable: bytes, unsynced: Vec::new() }
+    pub(super) fn with_contents(bytes: &[u8]) -> Self {
+        let current = Contents::from_bytes(bytes);
+        Self { durable: current.clone(), current, ..Self::default() }
     }
 
-    pub(crate) fn len(&self) -> u64 {
+    pub(super) const fn len(&self) -> u64 {
         self.current.len() as u64
     }
 
-    pub(crate) fn write(&mut self, bytes: &[u8], position: u64) {
+    pub(super) fn write(&mut self, bytes: &[u8], position: u64) {
         let at = usize::try_from(position).expect("small in tests");
-        put(&mut self.current, at, bytes);
-        self.unsynced.push(Change::Write { at, bytes: bytes.to_vec() });
+        self.current.write(at, bytes);
+        self.record(Change::Write { at, bytes: Contents::from_bytes(bytes) });
     }
 
-    pub(crate) fn allocate(&mut self, len: u64) {
+    pub(super) fn allocate(&mut self, len: u64) {
         let len = usize::try_from(len).expect("small in tests");
-        grow(&mut self.current, len);
-        self.unsynced.push(Change::Allocate(len));
+        self.current.grow(len);
+        self.record(Change::Allocate(len));
     }
 
-    pub(crate) fn sync(&mut self) {
-        for change in self.unsynced.drain(..) {
+    pub(super) fn truncate(&mut self) {
+        self.current = Contents::default();
+        self.record(Change::Truncate);
+    }
+
+    fn record(&mut self, change: Change) {
+        self.unsynced.push(change);
+        if self.unsynced.len() > UNSYNCED_MAX {
+            self.write_back(UNSYNCED_MAX / 2);
+        }
+    }
+
+    pub(super) fn sync(&mut self) {
+        self.write_back(self.unsynced.len());
+    }
+
+    /// Makes the oldest `count` changes durable.
+    fn write_back(&mut self, count: usize) {
+        for change in self.unsynced.drain(..count) {
             match change {
-                Change::Write { at, bytes } => put(&mut self.durable, at, &bytes),
-                Change::Allocate(len) => grow(&mut self.durable, len),
+                Change::Write { at, bytes } => self.durable.write(at, &bytes.to_vec()),
+                Change::Allocate(len) => self.durable.grow(len),
+                Change::Truncate => self.durable = Contents::default(),
             }
         }
     }
 
     /// Simulates a failed fsync: the kernel marks the pages clean without writing them.
-    pub(crate) fn forget_unsynced(&mut self) {
+    pub(super) fn forget_unsynced(&mut self) {
         self.unsynced.clear();
     }
 
     /// Keeps the synced data and a random subset of the unsynced sectors.
-    pub(crate) fn crash(&mut self, rng: &mut Rng) {
+    pub(super) fn crash(&mut self, rng: &mut Rng) {
         let mut sectors = Vec::new();
         for change in self.unsynced.drain(..) {
             match change {
-                Change::Write { at, bytes } => split(at, &bytes, &mut sectors),
+                Change::Write { at, bytes } => split(at, &bytes.to_vec(), &mut sectors),
                 Change::Allocate(len) => {
                     if rng.chance(1, 2) {
-                        grow(&mut self.durable, len);
+                        self.durable.grow(len);
                     }
+                }
+                Change::Truncate => {
+                    // The later writes went to new blocks, so they are lost with the truncation.
+                    if rng.chance(1, 2) {
+                        break;
+                    }
+                    self.durable = Contents::default();
+                    sectors.clear();
                 }
             }
         }
@@ -76,7 +111,7 @@ impl Inode {
             }
         };
         for (at, bytes) in &sectors[..kept] {
-            put(&mut self.durable, *at, bytes);
+            self.durable.write(*at, bytes);
         }
         self.current.clone_from(&self.durable);
     }
@@ -89,16 +124,5 @@ fn split(mut at: usize, mut bytes: &[u8], into: &mut Vec<(usize, Vec<u8>)>) {
         into.push((at, bytes[..len].to_vec()));
         bytes = &bytes[len..];
         at += len;
-    }
-}
-
-fn put(file: &mut Vec<u8>, at: usize, bytes: &[u8]) {
-    grow(file, at + bytes.len());
-    file[at..at + bytes.len()].copy_from_slice(bytes);
-}
-
-fn grow(file: &mut Vec<u8>, len: usize) {
-    if file.len() < len {
-        file.resize(len, 0);
     }
 }

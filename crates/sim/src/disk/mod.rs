@@ -7,13 +7,15 @@
 //!
 //! **Invariant:** its behavior depends only on its seed and the calls that it receives.
 
+mod contents;
 mod inode;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use mutex::{Mutex, MutexGuard};
 use storage::{File, FileSystem, Lock};
 
 use crate::rng::Rng;
@@ -32,6 +34,10 @@ struct Disk {
     rng: Rng,
     inodes: BTreeMap<u64, Inode>,
     next_inode: u64,
+    /// The number of open handles of each inode that has any.
+    handles: BTreeMap<u64, usize>,
+    /// The directories that were created explicitly. They are durable immediately.
+    dirs: BTreeSet<PathBuf>,
     /// The directory entries that programs see.
     names: BTreeMap<PathBuf, u64>,
     /// The directory entries that survive a crash.
@@ -79,6 +85,8 @@ impl SimDisk {
             rng: Rng::new(seed),
             inodes: BTreeMap::new(),
             next_inode: 1,
+            handles: BTreeMap::new(),
+            dirs: BTreeSet::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
             unsynced: Vec::new(),
@@ -92,7 +100,7 @@ impl SimDisk {
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disk.lock()
     }
 
     /// Returns an independent copy of the disk, without its locks.
@@ -103,6 +111,8 @@ impl SimDisk {
             rng: Rng::new(seed),
             inodes: disk.inodes.clone(),
             next_inode: disk.next_inode,
+            handles: BTreeMap::new(),
+            dirs: disk.dirs.clone(),
             names: disk.names.clone(),
             durable_names: disk.durable_names.clone(),
             unsynced: disk.unsynced.clone(),
@@ -131,6 +141,7 @@ impl SimDisk {
         for inode in disk.inodes.values_mut() {
             inode.crash(&mut disk.rng);
         }
+        disk.handles.clear();
         disk.locks.clear();
         disk.epoch += 1;
         disk.plan = FailurePlan::default();
@@ -140,6 +151,7 @@ impl SimDisk {
     /// dropped.
     pub fn kill(&self) {
         let mut disk = self.disk();
+        disk.handles.clear();
         disk.locks.clear();
         disk.epoch += 1;
         disk.plan = FailurePlan::default();
@@ -164,12 +176,12 @@ impl SimDisk {
         disk.plan.sync = Some(disk.counts.syncs + nth);
     }
 
-    /// Limits the sum of all file lengths; `None` lifts the limit.
+    /// Limits [`used`](Self::used); `None` lifts the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.disk().capacity = bytes;
     }
 
-    /// Returns the sum of all file lengths.
+    /// Returns the sum of all file lengths, without the removed files that are still open.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.disk().used()
@@ -191,14 +203,14 @@ impl SimDisk {
     #[must_use]
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         let disk = self.disk();
-        disk.names.get(path).map(|number| disk.inodes[number].current.clone())
+        disk.names.get(path).map(|number| disk.inodes[number].current.to_vec())
     }
 
     /// Overwrites a file durably, bypassing the file system interface.
     pub fn replace(&self, path: &Path, bytes: Vec<u8>) {
         let mut disk = self.disk();
         if let Some(number) = disk.names.get(path).copied() {
-            disk.inodes.insert(number, Inode::with_contents(bytes));
+            disk.inodes.insert(number, Inode::with_contents(&bytes));
         }
     }
 
@@ -222,7 +234,7 @@ impl SimDisk {
 
 impl Disk {
     fn used(&self) -> u64 {
-        self.inodes.values().map(Inode::len).sum()
+        self.inodes.values().filter(|inode| !inode.is_unlinked).map(Inode::len).sum()
     }
 
     /// Counts a change, and fails it if the power is off.
@@ -245,8 +257,11 @@ impl Disk {
                 .iter()
                 .any(|change| matches!(change, NameChange::Link(_, linked) if *linked == number))
         };
-        // An inode is freed once no crash can restore a link to it.
-        self.inodes.retain(|number, _| linked.contains(number) || pending(*number));
+        // An inode is freed once no crash can restore a link to it, and it is not open.
+        self.inodes.retain(|number, inode| {
+            inode.is_unlinked = !linked.contains(number) && !pending(*number);
+            !inode.is_unlinked || self.handles.contains_key(number)
+        });
         Ok(())
     }
 
@@ -324,13 +339,19 @@ impl Drop for SimLock {
 }
 
 impl FileSystem for SimDisk {
-    fn create_dir_all(&self, _dir: &Path) -> io::Result<()> {
-        // Directories are only prefixes of names here.
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.disk().dirs.insert(dir.to_owned());
         Ok(())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let disk = self.disk();
+        // A directory also exists as the prefix of a name.
+        let is_dir = disk.dirs.iter().any(|created| created.starts_with(dir))
+            || disk.names.keys().any(|path| path != dir && path.starts_with(dir));
+        if !is_dir {
+            return Err(io::ErrorKind::NotFound.into());
+        }
         let inside = disk.names.keys().filter(|path| path.parent() == Some(dir));
         let name = |path: &PathBuf| Some(path.file_name()?.to_str()?.to_owned());
         Ok(inside.filter_map(name).collect())
@@ -338,17 +359,22 @@ impl FileSystem for SimDisk {
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let mut disk = self.disk();
+        if let Some(number) = disk.names.get(path).copied() {
+            disk.change()?;
+            disk.inodes.get_mut(&number).expect("a name has an inode").truncate();
+            return Ok(SimFile::open(self, &mut disk, number));
+        }
         let number = disk.next_inode;
         disk.next_inode += 1;
         disk.inodes.insert(number, Inode::default());
         disk.name(NameChange::Link(path.to_owned(), number))?;
-        Ok(Arc::new(SimFile { disk: self.clone(), number, epoch: disk.epoch }))
+        Ok(SimFile::open(self, &mut disk, number))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let disk = self.disk();
+        let mut disk = self.disk();
         let number = *disk.names.get(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Arc::new(SimFile { disk: self.clone(), number, epoch: disk.epoch }))
+        Ok(SimFile::open(self, &mut disk, number))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -394,15 +420,29 @@ struct SimFile {
     epoch: u64,
 }
 
+impl Drop for SimFile {
+    fn drop(&mut self) {
+        let mut disk = self.disk.disk();
+        if disk.epoch == self.epoch
+            && let Some(count) = disk.handles.remove(&self.number)
+            && count > 1
+        {
+            disk.handles.insert(self.number, count - 1);
+        }
+    }
+}
+
 impl SimFile {
+    fn open(handle: &SimDisk, disk: &mut Disk, number: u64) -> Arc<dyn File> {
+        *disk.handles.entry(number).or_default() += 1;
+        Arc::new(Self { disk: handle.clone(), number, epoch: disk.epoch })
+    }
+
     fn with<T>(&self, each: impl FnOnce(&mut Disk, u64) -> io::Result<T>) -> io::Result<T> {
         let mut disk = self.disk.disk();
         if disk.epoch != self.epoch {
             return Err(io::Error::other("this file was opened before the crash"));
         }
-        // A removed file that is still open reads as empty. Unlike POSIX, but no caller depends on
-        // it.
-        disk.inodes.entry(self.number).or_default();
         each(&mut disk, self.number)
     }
 }
@@ -414,11 +454,8 @@ impl File for SimFile {
 
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         self.with(|disk, number| {
-            let bytes = &disk.inodes[&number].current;
-            let from = usize::try_from(position).unwrap_or(usize::MAX).min(bytes.len());
-            let len = buffer.len().min(bytes.len() - from);
-            buffer[..len].copy_from_slice(&bytes[from..from + len]);
-            Ok(len)
+            let at = usize::try_from(position).unwrap_or(usize::MAX);
+            Ok(disk.inodes[&number].current.read(at, buffer))
         })
     }
 
@@ -429,7 +466,7 @@ impl File for SimFile {
             disk.counts.writes += 1;
             let failed = disk.plan.write == Some(disk.counts.writes);
             let powered = disk.change();
-            let inode = disk.inodes.get_mut(&number).expect("`with` creates the inode");
+            let inode = disk.inodes.get_mut(&number).expect("an open file has an inode");
             if failed || powered.is_err() {
                 // A torn write: a prefix of whole sectors may have reached the disk.
                 let written_len = position + disk.rng.index(bytes.len() + 1) as u64;
@@ -448,7 +485,7 @@ impl File for SimFile {
         self.with(|disk, number| {
             let synced = disk.sync();
             let lost = synced.is_err() && disk.plan.power.is_none();
-            let inode = disk.inodes.get_mut(&number).expect("`with` creates the inode");
+            let inode = disk.inodes.get_mut(&number).expect("an open file has an inode");
             match (&synced, lost) {
                 (Ok(()), _) => inode.sync(),
                 (Err(_), true) => inode.forget_unsynced(),
@@ -462,7 +499,7 @@ impl File for SimFile {
         self.with(|disk, number| {
             disk.check_capacity(len.saturating_sub(disk.inodes[&number].len()))?;
             disk.change()?;
-            disk.inodes.get_mut(&number).expect("`with` creates the inode").allocate(len);
+            disk.inodes.get_mut(&number).expect("an open file has an inode").allocate(len);
             Ok(())
         })
     }
@@ -534,6 +571,51 @@ mod tests {
         assert_eq!(disk.contents(Path::new(PATH)).unwrap().len(), 2048);
         disk.crash();
         assert!(disk.contents(Path::new(PATH)).unwrap().is_empty());
+    }
+
+    #[test]
+    fn removed_file_stays_readable_until_closed() {
+        let disk = SimDisk::new(1);
+        let file = written(&disk);
+        disk.remove(Path::new(PATH)).unwrap();
+        disk.sync_dir(Path::new("/d")).unwrap();
+        disk.create(Path::new("/d/second")).unwrap();
+        assert_eq!(file.read_vec(4096, 0).unwrap(), [1; 2048]);
+        drop(file);
+        disk.create(Path::new("/d/third")).unwrap();
+        assert_eq!(disk.disk().inodes.len(), 2);
+    }
+
+    #[test]
+    fn create_truncates_existing_file_for_all_handles() {
+        for seed in crate::seeds(20) {
+            let disk = SimDisk::new(seed);
+            let first = written(&disk);
+            first.sync_data().unwrap();
+            disk.sync_dir(Path::new("/d")).unwrap();
+            let second = disk.create(Path::new(PATH)).unwrap();
+            assert_eq!(first.size().unwrap(), 0);
+            second.write_at(&[2], 0).unwrap();
+
+            let unsynced = disk.fork(seed);
+            unsynced.crash();
+            let bytes = unsynced.contents(Path::new(PATH)).unwrap();
+            assert!(bytes == [1; 2048] || bytes == [2] || bytes.is_empty(), "seed {seed}");
+
+            second.sync_data().unwrap();
+            disk.crash();
+            assert_eq!(disk.contents(Path::new(PATH)).unwrap(), [2], "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn only_existing_directories_are_listed() {
+        let disk = SimDisk::new(1);
+        written(&disk);
+        disk.create_dir_all(Path::new("/e/empty")).unwrap();
+        assert_eq!(disk.list(Path::new("/d")).unwrap(), ["f"]);
+        assert!(disk.list(Path::new("/e")).unwrap().is_empty());
+        assert_eq!(disk.list(Path::new("/absent")).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
