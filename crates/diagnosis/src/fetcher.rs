@@ -1,7 +1,7 @@
 //! `GET` requests to individual nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::http::{Client, Config, Path, Query, Reply};
@@ -10,6 +10,7 @@ use erased::boxed;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::{HeaderValue, Method};
+use mutex::Mutex;
 use serde::de::DeserializeOwned;
 
 /// Maximum number of cached clients. The cache is cleared when it is full.
@@ -102,7 +103,7 @@ impl Fetcher {
     }
 
     fn client(&self, base: &str) -> Result<Client, Error> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         if let Some(client) = clients.get(base) {
             return Ok(client.clone());
         }

@@ -1,8 +1,7 @@
 //! Queries whose failure leaves the rest of a survey valid.
 
-use std::sync::{Mutex, PoisonError};
-
 use client::Error;
+use mutex::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::{Fetcher, describe};
@@ -48,13 +47,13 @@ impl<'a> OptionalQueries<'a> {
     }
 
     pub(crate) fn omit(&self, omission: Omission) {
-        let mut omissions = self.omissions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut omissions = self.omissions.lock();
         if !omissions.iter().any(|known| known.subject == omission.subject) {
             omissions.push(omission);
         }
     }
 
     pub(crate) fn into_omissions(self) -> Vec<Omission> {
-        self.omissions.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.omissions.into_inner()
     }
 }

@@ -70,11 +70,11 @@ pub struct Survey {
 impl Survey {
     /// Queries the services, and `targets` individually.
     #[boxed]
-    pub async fn collect<'a>(
-        fetcher: &'a Fetcher,
+    pub async fn collect(
+        fetcher: &Fetcher,
         gateway: GatewayState,
         targets: Vec<Target>,
-        access: Access<'a>,
+        access: Access<'_>,
     ) -> Self {
         #[expect(clippy::disallowed_methods, reason = "the CLI has no injectable clock")]
         let now = SystemTime::now();

@@ -5,15 +5,15 @@
 //! last [`Peer`], so short-lived peers do not accumulate.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Instant;
 
 use http::Method;
+use mutex::{Mutex, RwLock};
 
 use crate::clock::now;
 use crate::method::known_method;
 use crate::metrics::{Family, Histogram, Registry, SECONDS};
-use crate::mutex::lock;
 use crate::trace::{self, TraceContext};
 
 const NAME: &str = "http_client_request_duration_seconds";
@@ -66,7 +66,7 @@ impl Peer {
     #[must_use]
     pub fn new(host: &str, port: u16) -> Self {
         let address = (host.into(), port);
-        let mut peers = lock(&PEERS);
+        let mut peers = PEERS.lock();
         if let Some(existing) = peers.get(&address).and_then(Weak::upgrade) {
             return Self(existing);
         }
@@ -112,13 +112,13 @@ impl Attempt {
 
 impl PeerState {
     fn observe(&self, key: Key, seconds: f64, context: Option<TraceContext>) {
-        let series = self.series.read().unwrap_or_else(PoisonError::into_inner);
+        let series = self.series.read();
         if let Some((_, histogram)) = series.iter().find(|(existing, _)| *existing == key) {
             return histogram.observe_for(seconds, context);
         }
         drop(series);
         let histogram = self.with_values(key, |values| DURATIONS.with(values));
-        let mut series = self.series.write().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.series.write();
         if !series.iter().any(|(existing, _)| *existing == key) {
             series.push((key, histogram.clone()));
         }
@@ -138,13 +138,13 @@ impl PeerState {
 
 impl Drop for PeerState {
     fn drop(&mut self) {
-        let mut peers = lock(&PEERS);
+        let mut peers = PEERS.lock();
         // A new handle for the address may have been created since the last one was dropped.
         if peers.get(&self.address).is_some_and(|existing| existing.strong_count() > 0) {
             return;
         }
         peers.remove(&self.address);
-        let series = std::mem::take(self.series.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let series = std::mem::take(&mut *self.series.write());
         for (key, _) in series {
             self.with_values(key, |values| DURATIONS.remove(values));
         }

@@ -14,7 +14,7 @@
 //! | `process` | The `process_*` metrics |
 //! | `logs` | The `tracing` subscriber |
 //! | [`stderr`], [`escape`] | Plain messages on standard error; escaping of control characters |
-//! | `clock`, `mutex` | The current time; locking without poisoning |
+//! | `clock` | The current time |
 //! | [`testing`] | An in-memory span recorder |
 //!
 //! [`trace::Span`] consults the sampler first and creates a span only for a sampled request. At the full
@@ -36,7 +36,6 @@ mod init;
 mod logs;
 mod method;
 pub mod metrics;
-mod mutex;
 mod process;
 mod server;
 mod settings;

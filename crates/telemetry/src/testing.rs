@@ -1,9 +1,10 @@
 //! An in-memory span recorder, for the tests of any crate.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use mutex::Mutex;
 use opentelemetry::trace::{Status, TracerProvider as _};
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{
@@ -13,7 +14,6 @@ use tracing::Dispatch;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 
-use crate::mutex::lock;
 use crate::trace::{self, Ids, Sampler, SpanId, TraceContext, TraceId};
 
 /// A span that has ended, in plain types.
@@ -71,7 +71,7 @@ impl Recorder {
     #[must_use]
     pub fn trace(&self, trace_id: TraceId) -> Vec<RecordedSpan> {
         let of_trace = |span: &&RecordedSpan| span.context.trace_id == trace_id;
-        lock(&self.spans).iter().filter(of_trace).cloned().collect()
+        self.spans.lock().iter().filter(of_trace).cloned().collect()
     }
 }
 
@@ -81,7 +81,7 @@ impl SpanProcessor for Recorder {
     fn on_end(&self, span: SpanData) {
         let Some(mut span) = trace::corrected(span) else { return };
         crate::export::describe_error(&mut span);
-        lock(&self.spans).push(recorded(&span));
+        self.spans.lock().push(recorded(&span));
     }
 
     fn force_flush(&self) -> OTelSdkResult {

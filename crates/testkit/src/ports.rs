@@ -14,8 +14,8 @@
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 
+use mutex::Mutex;
 use tokio::net::TcpSocket;
 
 const FIRST_PORT: u16 = 10_000;
@@ -30,7 +30,7 @@ const RESERVED: [u16; 4] = [11_379, 12_379, 13_379, 14_379];
 #[must_use]
 pub fn free_ports<const N: usize>() -> [u16; N] {
     static ALLOCATOR: Mutex<Allocator> = Mutex::new(Allocator::new());
-    let mut allocator = ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut allocator = ALLOCATOR.lock();
     std::array::from_fn(|_| allocator.allocate())
 }
 

@@ -1,6 +1,8 @@
 //! Fault-injecting TCP relay. A test puts it in front of a server and changes the state of the
 //! link while connections are open.
 
+#![expect(clippy::disallowed_methods, reason = "the tasks end with the relay")]
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -13,12 +13,13 @@
 
 mod layer;
 
-use std::sync::Mutex;
 use std::sync::atomic::{
     AtomicU32, AtomicU64,
     Ordering::{AcqRel, Acquire, Relaxed, Release},
 };
 use std::time::{Duration, Instant};
+
+use mutex::Mutex;
 
 pub use layer::{Adaptive, AdaptiveError, AdaptiveHandle, AdaptiveLayer, Ticket};
 
@@ -209,7 +210,7 @@ impl AdaptiveLimit {
         if count == 0 {
             return;
         }
-        let mut gradient = self.gradient.lock().expect("the mutex is not poisoned");
+        let mut gradient = self.gradient.lock();
         gradient.update(&self.config, sum as f64 / count as f64, f64::from(peak));
         self.limit.store(gradient.limit as u32, Release);
     }

@@ -1,12 +1,14 @@
 //! An endpoint with its load, breaker and health, and the guard for one call to it.
 
 use std::hash::Hash;
+use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool,
     Ordering::{Acquire, Release},
 };
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use mutex::{Mutex, MutexGuard};
 
 use super::affinity::hash_of;
 use super::outlier::OutlierStats;
@@ -105,7 +107,7 @@ pub struct Tried(Mutex<TriedEndpoints>);
 
 impl Tried {
     pub(super) fn lock(&self) -> MutexGuard<'_, TriedEndpoints> {
-        self.0.lock().expect("the mutex is not poisoned")
+        self.0.lock()
     }
 }
 

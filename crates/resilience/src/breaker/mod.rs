@@ -22,11 +22,11 @@ use std::sync::atomic::{
     AtomicU32, AtomicU64,
     Ordering::{AcqRel, Acquire, Relaxed, Release},
 };
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 pub use layer::{Breaker, BreakerError, BreakerHandle, BreakerLayer, Classifier, Guard};
 
+use mutex::Mutex;
 use recovery::{Phase, Recovery};
 
 use crate::window::Window;
@@ -152,7 +152,7 @@ impl CircuitBreaker {
     /// check many breakers.
     #[must_use]
     pub fn would_admit(&self, now: Instant) -> bool {
-        self.gate.load(Acquire) & CLOSED != 0 || self.lock().would_admit(&self.config, now)
+        self.gate.load(Acquire) & CLOSED != 0 || self.recovery.lock().would_admit(&self.config, now)
     }
 
     /// Requests a permit for one call.
@@ -196,13 +196,13 @@ impl CircuitBreaker {
     /// Returns the time for which the breaker will reject all calls, or `None` if it admits some.
     #[must_use]
     pub fn retry_after(&self, now: Instant) -> Option<Duration> {
-        self.lock().retry_after(&self.config, now)
+        self.recovery.lock().retry_after(&self.config, now)
     }
 
     /// Returns the current state.
     #[must_use]
     pub fn state(&self, now: Instant) -> State {
-        self.lock().state(&self.config, now)
+        self.recovery.lock().state(&self.config, now)
     }
 
     fn record_recovering(
@@ -280,15 +280,11 @@ impl CircuitBreaker {
 
     /// Updates the state under the lock and publishes the result to the gate.
     fn update_state<T>(&self, change: impl FnOnce(&mut Recovery) -> T) -> T {
-        let mut recovery = self.lock();
+        let mut recovery = self.recovery.lock();
         let result = change(&mut recovery);
         let closed = if matches!(recovery.phase, Phase::Closed) { CLOSED } else { 0 };
         self.gate.store(recovery.generation << 1 | closed, Release);
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Recovery> {
-        self.recovery.lock().expect("the mutex is not poisoned")
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use mutex::Mutex;
 
 use super::{CopyKind, CopyMeter, CopyReport, CopySubject};
 
@@ -52,7 +54,7 @@ impl CopyTracker {
     pub fn start(&self, kind: CopyKind, subject: CopySubject) -> CopyHandle {
         let now = now();
         let key = (kind, subject);
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         if table.next_sweep.is_none_or(|due| now >= due) {
             table.remove_expired(now);
         }
@@ -66,7 +68,7 @@ impl CopyTracker {
 
     /// Ends all copies of `subject` immediately, because the node no longer needs the data.
     pub fn cancel(&self, subject: &CopySubject) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         for kind in CopyKind::ALL {
             if let Some(record) = table.records.get_mut(&(*kind, subject.clone())) {
                 record.is_finished = true;
@@ -78,7 +80,7 @@ impl CopyTracker {
     #[must_use]
     pub fn reports(&self) -> Vec<CopyReport> {
         let now = now();
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         table.remove_expired(now);
         let unfinished = table.records.iter().filter(|(_, record)| !record.is_finished);
         unfinished
@@ -89,11 +91,7 @@ impl CopyTracker {
     /// Returns the bytes that all copies of `kind` have received, including discarded ones.
     #[must_use]
     pub fn received_bytes(&self, kind: CopyKind) -> u64 {
-        self.lock().received_bytes.get(&kind).copied().unwrap_or_default()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, CopyTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().received_bytes.get(&kind).copied().unwrap_or_default()
     }
 }
 
@@ -128,7 +126,7 @@ impl CopyHandle {
 
     /// Reports that `bytes` more have arrived, and subtracts them from the bytes left.
     pub fn advance(&self, bytes: u64) {
-        let mut table = self.tracker.lock();
+        let mut table = self.tracker.table.lock();
         *table.received_bytes.entry(self.key.0).or_default() += bytes;
         if let Some(record) = table.records.get_mut(&self.key) {
             record.meter.advance(bytes, now());
@@ -162,7 +160,7 @@ impl CopyHandle {
     }
 
     fn update(&self, change: impl FnOnce(&mut CopyRecord)) {
-        if let Some(record) = self.tracker.lock().records.get_mut(&self.key) {
+        if let Some(record) = self.tracker.table.lock().records.get_mut(&self.key) {
             change(record);
         }
     }

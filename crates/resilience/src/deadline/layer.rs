@@ -19,19 +19,25 @@ pub async fn within<F: Future>(deadline: Deadline, call: F) -> Result<F::Output,
 }
 
 tokio::task_local! {
-    static CALLER_DEADLINE: Deadline;
+    static CALLER_DEADLINE: Option<Deadline>;
 }
 
 /// Runs `work` with the deadline of the incoming request. Outgoing calls made by `work` inherit the
 /// deadline and propagate it. Spawned tasks do not inherit it.
 pub fn for_caller<F: Future>(deadline: Deadline, work: F) -> impl Future<Output = F::Output> {
-    CALLER_DEADLINE.scope(deadline, work)
+    CALLER_DEADLINE.scope(Some(deadline), work)
+}
+
+/// Runs `work` without the deadline of an enclosing [`for_caller`]. Use it for work that several
+/// requests share.
+pub fn without_caller<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    CALLER_DEADLINE.scope(None, work)
 }
 
 /// Returns the deadline of the enclosing [`for_caller`], if there is one.
 #[must_use]
 pub fn of_caller() -> Option<Deadline> {
-    CALLER_DEADLINE.try_with(|deadline| *deadline).ok()
+    CALLER_DEADLINE.try_with(|deadline| *deadline).ok().flatten()
 }
 
 #[cfg(test)]
@@ -53,5 +59,6 @@ mod tests {
         let deadline = Deadline::after(SystemClock.now(), Duration::from_secs(1));
         assert_eq!(for_caller(deadline, async { of_caller() }).await, Some(deadline));
         assert_eq!(of_caller(), None);
+        assert_eq!(for_caller(deadline, without_caller(async { of_caller() })).await, None);
     }
 }

@@ -9,7 +9,7 @@ mod layer;
 
 use std::time::{Duration, Instant};
 
-pub use layer::{DeadlineError, for_caller, of_caller, within};
+pub use layer::{DeadlineError, for_caller, of_caller, within, without_caller};
 
 /// The header that carries the remaining milliseconds.
 pub const HEADER: &str = "x-deadline-ms";

@@ -1,8 +1,8 @@
 //! The window, the queue and the timer of admission by queueing delay.
 
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use mutex::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{Config, OverloadDetector, Overloaded};
@@ -40,21 +40,17 @@ impl QueueDelayHandle {
         // Several requests must fit, or the stages behind the window could not overlap.
         let cost = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.config.window_bytes / 4);
         if let Ok(bytes) = self.window.try_acquire_many(cost) {
-            self.detector().admitted_immediately();
+            self.detector.lock().admitted_immediately();
             return Ok(Permit { _bytes: bytes });
         }
-        self.detector().queued(SystemClock.now());
+        self.detector.lock().queued(SystemClock.now());
         let mut acquired = pin!(self.window.acquire_many(cost));
         loop {
             match tokio::time::timeout(self.config.target, &mut acquired).await {
                 Ok(bytes) => return Ok(Permit { _bytes: bytes.expect("it is never closed") }),
-                Err(_) => self.detector().check(&self.config, SystemClock.now())?,
+                Err(_) => self.detector.lock().check(&self.config, SystemClock.now())?,
             }
         }
-    }
-
-    fn detector(&self) -> MutexGuard<'_, OverloadDetector> {
-        self.detector.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

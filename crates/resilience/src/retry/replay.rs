@@ -5,12 +5,13 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
+use mutex::Mutex;
 
 use super::BodyState;
 
@@ -76,7 +77,7 @@ impl<B: Body<Data = Bytes>> ReplayHandle<B> {
     /// Returns the buffering state.
     #[must_use]
     pub fn state(&self) -> BodyState {
-        lock(&self.0).state
+        self.0.lock().state
     }
 
     /// Returns the body for the next attempt: the buffered frames, followed by the unread ones.
@@ -84,7 +85,7 @@ impl<B: Body<Data = Bytes>> ReplayHandle<B> {
     /// body cannot be replayed.
     #[must_use]
     pub fn attempt(&self) -> Option<ReplayBody<B>> {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         if shared.state == BodyState::Truncated {
             return None;
         }
@@ -124,7 +125,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ReplayBody<B> {
         if let Some(buffered) = self.replayed.pop_front() {
             return Poll::Ready(Some(Ok(buffered.frame())));
         }
-        let mut shared = lock(&self.shared);
+        let mut shared = self.shared.lock();
         if shared.attempt != self.attempt {
             return Poll::Ready(Some(Err(ReplayError::Superseded)));
         }
@@ -145,12 +146,12 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ReplayBody<B> {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.replayed.is_empty() && lock(&self.shared).unread.is_end_stream()
+        self.replayed.is_empty() && self.shared.lock().unread.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
         let replayed: u64 = self.replayed.iter().map(BufferedFrame::len).sum();
-        let unread = lock(&self.shared).unread.size_hint();
+        let unread = self.shared.lock().unread.size_hint();
         let mut hint = SizeHint::new();
         hint.set_lower(unread.lower() + replayed);
         if let Some(upper) = unread.upper() {
@@ -189,10 +190,6 @@ impl<B: Body<Data = Bytes>> Shared<B> {
         self.state = BodyState::Truncated;
         self.buffered = Vec::new();
     }
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().expect("the mutex is not poisoned")
 }
 
 #[cfg(test)]

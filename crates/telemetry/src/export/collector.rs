@@ -1,5 +1,7 @@
 //! An OTLP collector for tests. It serves gRPC and HTTP on one port, optionally over TLS.
 
+#![expect(clippy::disallowed_methods, reason = "the tasks end with the collector's runtime")]
+
 use std::convert::Infallible;
 use std::io::Read as _;
 use std::sync::{Arc, Mutex};

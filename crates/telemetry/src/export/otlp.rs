@@ -1,10 +1,11 @@
 //! The OTLP exporter: retries, the deadline of an export, and the diagnosis of a failure.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use mutex::Mutex;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
 use opentelemetry_sdk::Resource;
 use tokio::runtime::Handle;
@@ -16,7 +17,6 @@ use super::grpc::GrpcTransport;
 use super::http::HttpTransport;
 use super::request::RequestTemplate;
 use super::tls::TlsSettings;
-use crate::mutex::lock;
 use crate::settings::{OtlpConfig, Protocol};
 
 const MAX_RETRIES: u32 = 3;
@@ -180,7 +180,7 @@ impl OtlpExporter {
     /// Logs the first failure, and each later one that needs another remedy.
     fn note_failure(&self, Failure { cause, message, .. }: Failure) {
         let remedy = cause.remedy(&self.config);
-        let mut problem = lock(&self.problem);
+        let mut problem = self.problem.lock();
         if problem.as_ref().is_none_or(|known| known.remedy != remedy) {
             tracing::warn!(
                 url = %self.config.endpoint,
@@ -194,7 +194,7 @@ impl OtlpExporter {
     }
 
     fn clear_problem_if(&self, is_solved: impl FnOnce(&Cause) -> bool) {
-        let solved = lock(&self.problem).take_if(|problem| is_solved(&problem.cause));
+        let solved = self.problem.lock().take_if(|problem| is_solved(&problem.cause));
         if solved.is_some() {
             tracing::info!(url = %self.config.endpoint, "trace export recovered");
         }
@@ -221,7 +221,7 @@ impl ExportHealth {
     /// semicolon, and neither part has a credential.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
-        let problem = lock(&self.exporter.problem);
+        let problem = self.exporter.problem.lock();
         let Problem { cause, remedy } = problem.as_ref()?;
         let url = &self.exporter.config.endpoint;
         Some(format!("cannot export spans to {url}: {cause}; {remedy}"))
@@ -229,6 +229,10 @@ impl ExportHealth {
 
     /// Sends the collector a request without spans, so that [`Self::problem`] is current. It takes at
     /// most 4 seconds, and sends nothing if the previous test ended less than a second ago.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the exporter belongs to the process, not a node"
+    )]
     pub async fn test(&self) {
         let exporter = Arc::clone(&self.exporter);
         // The task fails only if the exporter has stopped.

@@ -1,10 +1,11 @@
 //! The export queue: batches of encoded spans, limited in spans and in bytes, and the task that sends them.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use mutex::{Condvar, Mutex};
 use opentelemetry_sdk::Resource;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Notify;
@@ -14,7 +15,6 @@ use super::BoxError;
 use super::otlp::{ExportHealth, OtlpExporter};
 use super::request::append_span;
 use crate::metrics::{Counter, Registry};
-use crate::mutex::lock;
 use crate::settings::{Batching, MAX_QUEUE_BYTES, OtlpConfig};
 
 /// A batch ends before this size, because gRPC servers reject messages above 4 MiB by default.
@@ -101,6 +101,10 @@ pub(super) struct Queue {
 }
 
 impl Queue {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the exporter belongs to the process, not a node"
+    )]
     pub(super) fn start(
         config: &OtlpConfig,
         resource: &Resource,
@@ -129,7 +133,7 @@ impl Queue {
     /// Queues an encoded span, or drops and counts it if the queue is full.
     pub(super) fn push(&self, span: &[u8]) {
         let Shared { state, batching, counters, batch_sealed, .. } = &*self.shared;
-        let mut state = lock(state);
+        let mut state = state.lock();
         if state.spans >= batching.queue_spans || state.bytes + span.len() > MAX_QUEUE_BYTES {
             return counters.queue_full.inc();
         }
@@ -151,13 +155,13 @@ impl Queue {
 
     /// Blocks until the export of the queued spans has succeeded or failed. Returns false on a timeout.
     pub(super) fn flush(&self, timeout: Duration) -> bool {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         state.seal();
         self.shared.batch_sealed.notify_one();
         let last = state.sealed_batches;
         let is_pending = |state: &mut State| state.finished_batches < last;
-        let waited = self.shared.batch_finished.wait_timeout_while(state, timeout, is_pending);
-        let (_state, result) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (_state, result) =
+            self.shared.batch_finished.wait_timeout_while(state, timeout, is_pending);
         !result.timed_out()
     }
 }
@@ -174,7 +178,7 @@ impl Shared {
                 self.finish_batch(batch, lost);
             } else if timeout_at(next_tick, self.batch_sealed.notified()).await.is_err() {
                 next_tick = Instant::now() + self.batching.delay;
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 if !state.seal() {
                     // An idle process keeps no buffers.
                     state.open = Batch::default();
@@ -186,7 +190,7 @@ impl Shared {
     }
 
     fn take_batch(&self) -> Option<Batch> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let batch = state.sealed.pop_front()?;
         state.spans -= batch.spans;
         Some(batch)
@@ -195,7 +199,7 @@ impl Shared {
     fn finish_batch(&self, mut batch: Batch, lost: u64) {
         self.counters.exported.add(batch.spans as u64 - lost);
         self.counters.export_failed.add(lost);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.bytes -= batch.encoded.len();
         state.finished_batches += 1;
         batch.encoded.clear();

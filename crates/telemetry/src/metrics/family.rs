@@ -2,15 +2,15 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
+use mutex::Mutex;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::family::{self, MetricConstructor};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
 use super::handle::{Counter, Gauge, Histogram};
-use crate::mutex::lock;
 
 /// Maximum series per family. A family of this size encodes to about 100 KiB.
 pub const MAX_SERIES: usize = 1000;
@@ -61,7 +61,7 @@ pub(super) trait Release: fmt::Debug + Send + Sync {
 
 impl<M: Send + Sync> Release for Shared<M> {
     fn release(&self, labels: &LabelSet) {
-        let mut owners = lock(&self.owners);
+        let mut owners = self.owners.lock();
         match owners.get_mut(labels) {
             Some(count) if *count > 1 => *count -= 1,
             _ => self.remove(&mut owners, labels),
@@ -113,7 +113,7 @@ impl Family<Gauge> {
             samples.push(([OTHER; N], combined));
         }
         let current: HashSet<&[&str]> = samples.iter().map(|(values, _)| &values[..]).collect();
-        let mut owners = lock(&self.0.owners);
+        let mut owners = self.0.owners.lock();
         let is_stale = |labels: &&LabelSet| {
             let values: [&str; N] = std::array::from_fn(|position| {
                 let (_name, value) = &labels[position];
@@ -162,7 +162,7 @@ impl<M: Clone> Family<M> {
 
     /// Removes a series.
     pub fn remove(&self, values: &[&str]) {
-        self.0.remove(&mut lock(&self.0.owners), &self.label_set(values));
+        self.0.remove(&mut self.0.owners.lock(), &self.label_set(values));
     }
 
     pub(super) fn label_set(&self, values: &[&str]) -> LabelSet {
@@ -189,7 +189,7 @@ impl<M: Clone> Family<M> {
 
     /// Adds an owner to a series. Returns `None` if the series does not exist and the family is full.
     pub(super) fn acquire(&self, labels: &LabelSet) -> Option<M> {
-        let mut owners = lock(&self.0.owners);
+        let mut owners = self.0.owners.lock();
         if !owners.contains_key(labels) && !is_overflow(labels) {
             if self.is_full() {
                 return None;

@@ -16,11 +16,10 @@ mod owner;
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use mutex::Mutex;
 use prometheus_client::registry;
-
-use crate::mutex::lock;
 
 pub use alias::Alias;
 pub use encode::Format;
@@ -113,7 +112,7 @@ impl Registry {
 
     /// Exposes a metric under a second name. The metric may be registered later.
     pub fn alias(&self, alias: Alias) {
-        lock(&self.shared.aliases).push(alias);
+        self.shared.aliases.lock().push(alias);
     }
 
     /// Registers an existing family.
@@ -124,7 +123,7 @@ impl Registry {
     /// Runs `refresh` before every encoding, for values that are sampled on demand. It must not
     /// block or register metrics.
     pub fn before_encoding(&self, refresh: impl Fn() + Send + Sync + 'static) {
-        lock(&self.shared.refreshers).push(Box::new(refresh));
+        self.shared.refreshers.lock().push(Box::new(refresh));
     }
 
     /// Awaits `sample` before every [`Self::scrape`]: for gauges whose source is asynchronous. It must
@@ -133,12 +132,12 @@ impl Registry {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        lock(&self.shared.samplers).push(Box::new(move || Box::pin(sample())));
+        self.shared.samplers.lock().push(Box::new(move || Box::pin(sample())));
     }
 
     /// Runs the samplers of [`Self::before_scrape`], then encodes all metrics.
     pub async fn scrape(&self, format: Format) -> String {
-        let samples: Vec<_> = lock(&self.shared.samplers).iter().map(|sample| sample()).collect();
+        let samples: Vec<_> = self.shared.samplers.lock().iter().map(|sample| sample()).collect();
         for sample in samples {
             sample.await;
         }
@@ -148,15 +147,15 @@ impl Registry {
     /// Encodes all metrics.
     #[must_use]
     pub fn encode(&self, format: Format) -> String {
-        for refresh in lock(&self.shared.refreshers).iter() {
+        for refresh in self.shared.refreshers.lock().iter() {
             refresh();
         }
-        encode::encode(&lock(&self.shared.metrics), &lock(&self.shared.aliases), format)
+        encode::encode(&self.shared.metrics.lock(), &self.shared.aliases.lock(), format)
     }
 
     fn register(&self, name: &str, help: &str, metric: impl registry::Metric) {
         // The encoder appends a full stop to every help text.
-        lock(&self.shared.metrics).register(name, help.trim_end_matches('.'), metric);
+        self.shared.metrics.lock().register(name, help.trim_end_matches('.'), metric);
     }
 }
 

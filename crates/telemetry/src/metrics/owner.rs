@@ -1,9 +1,10 @@
 //! Series that belong to an object, such as a queue or a route, and are removed with it.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
+
+use mutex::Mutex;
 
 use super::family::{Family, LabelSet, Release};
-use crate::mutex::lock;
 
 /// Owns the series of one object. Retiring or dropping the owner removes them, which frees their
 /// slots under [`super::MAX_SERIES`]. A series with several owners stays until the last one is gone.
@@ -75,7 +76,7 @@ impl Owner {
 
     /// Removes the series. Their handles stay usable, but are not exported.
     pub fn retire(&self) {
-        let mut claims = lock(&self.0);
+        let mut claims = self.0.lock();
         claims.is_retired = true;
         for Claim { family, labels } in std::mem::take(&mut claims.series) {
             family.release(&labels);
@@ -92,7 +93,7 @@ impl Owner {
         family: &Family<M>,
         labels: LabelSet,
     ) -> Option<M> {
-        let mut claims = lock(&self.0);
+        let mut claims = self.0.lock();
         if claims.is_retired {
             return Some(family.detached());
         }

@@ -1,10 +1,11 @@
 //! `http_server_request_duration_seconds` and `http_server_active_requests`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use http::Method;
+use mutex::RwLock;
 
 use crate::method::known_method;
 use crate::metrics::{Family, Gauge, Histogram, Registry, SECONDS};
@@ -77,12 +78,12 @@ impl HttpMetrics {
     }
 
     fn route(&self, name: &str) -> Arc<Route> {
-        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+        let routes = self.routes.read();
         if let Some(route) = routes.get(name) {
             return Arc::clone(route);
         }
         drop(routes);
-        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = self.routes.write();
         let route = routes.entry(name.into()).or_insert_with(|| {
             Arc::new(Route {
                 name: name.into(),

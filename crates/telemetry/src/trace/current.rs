@@ -283,6 +283,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the test awaits its tasks")]
     async fn spawned_task_inherits_context_only_explicitly() {
         let context = TraceContext::random();
         let (with, without) = async {

@@ -18,16 +18,16 @@
 //! discarded in the same way. Its response names that trace in `x-trace-id`.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use mutex::Mutex;
 
 use super::TraceId;
 use super::current::{Scope, recording};
 use super::recording::Recording;
 use crate::clock::now;
-use crate::mutex::lock;
 
 const HEADER: HeaderName = HeaderName::from_static("x-quartet-trace");
 /// The response header with the request's trace ID.
@@ -90,28 +90,28 @@ impl Retention {
     }
 
     pub(super) fn fate(&self) -> Fate {
-        lock(&self.0).fate
+        self.0.lock().fate
     }
 
     pub(super) fn mark_idle(&self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if state.fate == Fate::Undecided {
             state.fate = Fate::Idle;
         }
     }
 
     pub(super) fn substitute(&self) -> Option<TraceId> {
-        lock(&self.0).substitute
+        self.0.lock().substitute
     }
 
     fn mark_recorded_in(&self, trace_id: TraceId) {
         self.mark_idle();
-        lock(&self.0).substitute = Some(trace_id);
+        self.0.lock().substitute = Some(trace_id);
     }
 
     /// Exports the held spans and all later ones, unless the request has ended as idle.
     pub(super) fn keep(&self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if matches!(state.fate, Fate::Kept | Fate::Discarded) {
             return;
         }
@@ -125,7 +125,7 @@ impl Retention {
 
     /// Exports, holds or discards a span below the topmost one.
     pub(super) fn end_child(&self, child: &Arc<Recording>) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         match state.fate {
             Fate::Idle => {
                 state.held.push_back(HeldSpan { recording: Arc::clone(child), ended: now() });
@@ -153,7 +153,7 @@ impl Retention {
 
     /// Exports the topmost span, or discards it and the held spans.
     pub(super) fn end_request(&self, request: &Recording) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if state.fate != Fate::Idle {
             state.fate = Fate::Kept;
             drop(state);

@@ -1,9 +1,9 @@
 //! A span at the full level: a `tracing` span that `tracing-opentelemetry` turns into a span of the SDK.
 
 use std::cell::Cell;
-use std::sync::Mutex;
 use std::time::{Instant, SystemTime};
 
+use mutex::Mutex;
 use opentelemetry::trace::{SpanKind, SpanRef, TraceContextExt as _};
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::trace::SpanData;
@@ -13,7 +13,6 @@ use super::TraceId;
 use super::current::Scope;
 use super::pipeline::{TARGET, pipeline};
 use crate::clock::{now, wall_clock};
-use crate::mutex::lock;
 
 /// A change that the SDK does not offer, and that its span processor therefore makes.
 #[derive(Clone, Copy)]
@@ -95,12 +94,12 @@ impl SdkSpan {
     }
 
     pub(super) fn set_route(&self, route: String) {
-        *lock(&self.route) = Some(route);
+        *self.route.lock() = Some(route);
     }
 
     /// Ends the span at `ended`, or else now, even if a spawned task keeps the `tracing` span open.
     pub(super) fn finish(&self, ended: Option<Instant>) {
-        if let Some(route) = lock(&self.route).take() {
+        if let Some(route) = self.route.lock().take() {
             self.otel().set_attribute(KeyValue::new("http.route", route));
         }
         self.end(self.start.map(Correction::StartAt), ended.map_or_else(wall_clock, to_wall_clock));

@@ -5,6 +5,8 @@
 //! the test calls [`FakeEtcd::expire_lease_of`]. Ranges ignore `limit` and `revision`, and each
 //! write of a transaction gets its own revision.
 
+#![expect(clippy::disallowed_methods, reason = "the tasks end with the server")]
+
 mod api;
 mod store;
 

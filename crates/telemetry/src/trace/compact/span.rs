@@ -1,13 +1,13 @@
 //! A span at the compact level, which is either exported or a step of another span.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
+use mutex::Mutex;
 use opentelemetry::KeyValue;
 use opentelemetry::trace::{SpanId, SpanKind, TraceState};
 
 use super::draft::{Draft, Position, SpanError};
-use crate::mutex::lock;
 use crate::span_encoding::ValueRef;
 use crate::trace::current::Scope;
 use crate::trace::recording::Recording;
@@ -75,7 +75,7 @@ impl CompactSpan {
 
     /// Changes the span, unless it has been exported.
     pub(super) fn edit(&self, change: impl FnOnce(&mut Draft)) {
-        if let Some(draft) = &mut *lock(&self.draft) {
+        if let Some(draft) = &mut *self.draft.lock() {
             change(draft);
         }
     }
@@ -113,19 +113,19 @@ impl CompactSpan {
     }
 
     pub(in crate::trace) fn discard(&self) {
-        lock(&self.draft).take();
+        self.draft.lock().take();
     }
 
     /// Exports the span, or adds the step to its host.
     pub(in crate::trace) fn finish(&self, ended: Instant) {
-        let Some(draft) = lock(&self.draft).take() else { return };
+        let Some(draft) = self.draft.lock().take() else { return };
         let is_operation = match &self.role {
             Role::Span(position) => return draft.export(position, ended),
             Role::Step { is_operation, .. } => *is_operation,
         };
         let host = self.host();
         let is_failed_attempt = draft.kind == SpanKind::Client && draft.error.is_some();
-        if !is_failed_attempt && let Some(host_draft) = &mut *lock(&host.draft) {
+        if !is_failed_attempt && let Some(host_draft) = &mut *host.draft.lock() {
             return host_draft.absorb(draft, ended, is_operation);
         }
         if let Role::Span(Position { context, .. }) = &host.role {
