@@ -8,12 +8,12 @@
 //! There are no ceilings until the process calls [`set_limit`].
 
 use std::io;
-use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, AsRawFd};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
+use runtime::net::{self, lookup_host};
+use tokio::net::TcpStream;
 
 /// The largest distance between two ceilings. Under a low limit, it is 1/16 of the limit.
 const MAX_STEP: usize = 512;
@@ -91,7 +91,23 @@ impl Priority {
     ///
     /// Fails like [`TcpStream::connect`].
     pub async fn connect(self, authority: &str) -> io::Result<TcpStream> {
-        let addresses: Vec<SocketAddr> = lookup_host(authority).await?.collect();
-        self.admit(TcpStream::connect(addresses.as_slice())).await
+        match self.connect_socket(authority).await? {
+            net::TcpStream::System(stream) => Ok(stream),
+            net::TcpStream::Simulated(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    /// Like [`connect`](Self::connect), but also works in a simulation. It tries the addresses in order,
+    /// and returns the error of the last one.
+    pub(crate) async fn connect_socket(self, authority: &str) -> io::Result<net::TcpStream> {
+        let mut last_error = None;
+        for address in lookup_host(authority).await? {
+            match self.admit(net::TcpStream::connect(address)).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => last_error = Some(error),
+            }
+        }
+        let no_address = || io::Error::new(io::ErrorKind::InvalidInput, "the host has no address");
+        Err(last_error.unwrap_or_else(no_address))
     }
 }

@@ -12,7 +12,8 @@ use http::Uri;
 use hyper::body::Body;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpStream, lookup_host};
+use runtime::Spawn as _;
+use runtime::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tokio_util::either::Either;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
@@ -105,19 +106,19 @@ impl PeerAddress {
     {
         let socket = self.connect(limit).await?;
         let socket = if self.is_tls {
-            let handshake = timeout(limit, tls.secure(&self.host, None, socket)).await;
+            let handshake = timeout(limit, tls.secure_socket(&self.host, None, socket)).await;
             let stream = handshake.map_err(|_elapsed| DialError::Timeout)?;
             Either::Right(Box::new(stream.map_err(DialError::Tls)?))
         } else {
             Either::Left(socket)
         };
         let (sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
-        let task = AbortOnDropHandle::new(tasks.spawn(async move {
+        let task = tasks.spawn_for_request("peer_connection", async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "peer connection closed");
             }
-        }));
-        Ok(PeerConnection { sender, task })
+        });
+        Ok(PeerConnection { sender, task: AbortOnDropHandle::new(task) })
     }
 
     /// Returns whether a TCP connection fails with [`DialError::Refused`] within `limit`.

@@ -3,14 +3,18 @@
 //! A lookup has no timeout of its own, because the system resolver may need many seconds to reach its
 //! next name server. Concurrent connections share one lookup, and use the last known addresses while it
 //! is slow.
+//!
+//! A lookup continues when its caller is cancelled. It is not a task of the node, because it cannot be
+//! interrupted and would delay the shutdown.
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
+use mutex::Mutex;
 use tokio::time::Instant;
 
 /// Age of a lookup at which connections stop waiting for it, if any address is known.
@@ -49,7 +53,7 @@ impl Resolver {
             return Ok([address].into());
         }
         let authority = authority.to_owned();
-        let lookup = async { Ok(tokio::net::lookup_host(authority).await?.collect()) };
+        let lookup = async move { Ok(runtime::net::lookup_host(&authority).await?.into()) };
         let found = self.resolve_with(lookup.boxed()).await;
         found.map_err(|error| io::Error::new(error.kind(), error.to_string()))
     }
@@ -57,7 +61,7 @@ impl Resolver {
     /// Runs `lookup`, unless an earlier one is still running.
     async fn resolve_with(&self, lookup: BoxFuture<'static, Found>) -> Found {
         let (running, known) = {
-            let mut state = self.lock();
+            let mut state = self.0.lock();
             let finished =
                 state.latest.as_ref().and_then(|latest| latest.result.clone().now_or_never());
             if let Some(found) = finished {
@@ -78,10 +82,6 @@ impl Resolver {
             }
             None => running.result.await,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

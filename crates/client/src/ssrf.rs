@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use mutex::Mutex;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 use crate::descriptors::Priority;
@@ -98,7 +99,7 @@ impl Resolver {
     }
 
     fn lookups_of(&self, host: &str) -> Arc<crate::resolve::Resolver> {
-        let mut by_host = self.by_host.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_host = self.by_host.lock();
         if by_host.len() > Self::MAX_HOSTS {
             by_host.clear();
         }

@@ -2,13 +2,17 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use mutex::Mutex;
+use runtime::Subtask;
 use rustls::client::{ResolvesClientCert, Resumption, WantsClientCert, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ConfigBuilder, InconsistentKeys, RootCertStore, SignatureScheme};
+use rustls_native_certs::{CertificateResult, load_native_certs};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
@@ -35,6 +39,8 @@ pub struct TlsConfig {
     /// Built on first use, so that a process that never uses `https` does not load the system's
     /// CAs.
     config: OnceCell<Arc<ClientConfig>>,
+    /// The unfinished load of the system's CAs. If its caller is cancelled, the next one waits for it.
+    loading: tokio::sync::Mutex<Option<Subtask<CertificateResult>>>,
 }
 
 /// The PEM files for mTLS.
@@ -132,7 +138,7 @@ impl TlsConfig {
     pub fn reload_certificate(&self, certificate: &Path, key: &Path) -> Result<bool, Error> {
         let renewed = read_certified_key(certificate, key)?;
         let Some(client_certificate) = &self.client_certificate else { return Ok(false) };
-        let mut current = client_certificate.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = client_certificate.0.lock();
         let has_changed = current.cert != renewed.cert;
         *current = renewed;
         Ok(has_changed)
@@ -155,6 +161,26 @@ impl TlsConfig {
         protocol: Option<&[u8]>,
         stream: TcpStream,
     ) -> io::Result<TlsStream<TcpStream>> {
+        self.handshake(host, protocol, stream).await
+    }
+
+    /// Like [`TlsConfig::secure`], for the socket of a node. This method is internal to Quartet.
+    #[doc(hidden)]
+    pub async fn secure_socket(
+        &self,
+        host: &str,
+        protocol: Option<&[u8]>,
+        stream: runtime::net::TcpStream,
+    ) -> io::Result<TlsStream<runtime::net::TcpStream>> {
+        self.handshake(host, protocol, stream).await
+    }
+
+    async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        host: &str,
+        protocol: Option<&[u8]>,
+        stream: S,
+    ) -> io::Result<TlsStream<S>> {
         // In a URL, an IPv6 address is enclosed in brackets.
         let host = host.trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
@@ -172,10 +198,22 @@ impl TlsConfig {
         })
     }
 
+    async fn load_system_cas(&self) -> Option<CertificateResult> {
+        let start = || runtime::spawn_blocking("load_system_cas", load_native_certs);
+        let mut loading = self.loading.lock().await;
+        let loaded = loading.get_or_insert_with(start).await;
+        *loading = None;
+        match loaded {
+            // The Tokio runtime of an earlier caller has shut down.
+            Err(error) if error.is_cancelled() => start().await.ok(),
+            loaded => loaded.ok(),
+        }
+    }
+
     async fn build(&self) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         if !self.is_private
-            && let Ok(system) = erased::spawn_blocking(rustls_native_certs::load_native_certs).await
+            && let Some(system) = self.load_system_cas().await
         {
             if system.certs.is_empty() {
                 let errors = system.errors;
@@ -229,7 +267,7 @@ struct ClientCertificate(Mutex<Arc<CertifiedKey>>);
 
 impl ResolvesClientCert for ClientCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner)))
+        Some(Arc::clone(&self.0.lock()))
     }
 
     fn has_certs(&self) -> bool {
@@ -290,7 +328,29 @@ fn read_certified_key(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+    use tokio_util::sync::CancellationToken;
+    use tokio_util::task::TaskTracker;
+
     use super::*;
+
+    #[test]
+    fn cancelled_caller_does_not_restart_load_of_system_cas() {
+        let tasks = TaskTracker::new();
+        let owner = runtime::Owner::new(tasks.clone(), CancellationToken::new());
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.max_blocking_threads(1).build().unwrap().block_on(async {
+            let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
+            runtime::spawn_blocking("occupy_thread", move || released.recv());
+            let tls = TlsConfig::default();
+            for _ in 0..3 {
+                assert!(owner.scope(tls.config()).now_or_never().is_none());
+            }
+            assert_eq!(tasks.len(), 1);
+            drop(release);
+            assert!(Arc::ptr_eq(&tls.config().await, &tls.config().await));
+        });
+    }
 
     #[test]
     fn pem_files_with_bom_and_crlf_are_read_completely() {

@@ -47,6 +47,7 @@ pub async fn scrape_metrics(headers: HeaderMap) -> Response<String> {
 
 /// Serves [`metrics`] at `/metrics` until `stop` is cancelled, for a process that has no HTTP server.
 /// It uses plain HTTP and checks no token.
+#[expect(clippy::disallowed_methods, reason = "only applications run this server")]
 pub async fn serve_metrics(listener: TcpListener, stop: &CancellationToken) {
     let mut connections = JoinSet::new();
     loop {

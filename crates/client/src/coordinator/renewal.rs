@@ -25,7 +25,7 @@ pub(super) struct RenewalTask {
 }
 
 impl RenewalTask {
-    #[expect(clippy::disallowed_methods, reason = "the task ends when the handle is dropped")]
+    #[expect(clippy::disallowed_methods, reason = "only applications hold guards")]
     pub(super) fn spawn<F>(renew: impl FnOnce(CancellationToken) -> F) -> Self
     where
         F: Future<Output = Result<(), Error>> + Send + 'static,

@@ -5,21 +5,27 @@
 //! when etcd restarts. The client therefore does not track expiry and relies on the server's
 //! rejection.
 //!
-//! **Invariant:** concurrent calls whose token is rejected share one login.
+//! **Invariant:** concurrent calls whose token is rejected share one login. Neither the
+//! cancellation nor the deadline of the call that started the login ends it.
 //!
 //! **Invariant:** neither the password nor the token appears in `Debug` output or error messages.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api::etcd::{AuthenticateResponse, PasswordRequest};
+use api::problem::Code;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use http::HeaderValue;
+use mutex::Mutex;
+use resilience::deadline::{of_caller, within, without_caller};
 use serde::Serialize;
+use telemetry::trace::WithContext as _;
 
 use super::failover::{Failover, Request, Resend, decode};
-use crate::Error;
+use crate::http::SpanPolicy;
+use crate::{Error, Outcome};
 
 /// The gRPC status codes with which etcd reports problems of authentication.
 const INVALID_ARGUMENT: u32 = 3;
@@ -101,12 +107,19 @@ impl Session {
     /// Returns a token other than `rejected`, and logs in if necessary.
     pub(super) async fn token(&self, rejected: Option<&Token>) -> Result<Token, Error> {
         let login = self.login(rejected.map(|token| token.login));
-        login.await.map_err(|error| login_error(&error))
+        let result = match of_caller() {
+            None => login.await,
+            Some(deadline) => within(deadline, login).await.map_err(|_expired| {
+                let detail = "the deadline expired during the login to the coordinator";
+                Error::local(Code::DeadlineExceeded, Outcome::NotDone, detail)
+            })?,
+        };
+        result.map_err(|error| login_error(&error))
     }
 
     /// Returns the latest login if it is pending or usable, and otherwise starts a new one.
     fn login(&self, rejected: Option<u64>) -> Login {
-        let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logins = self.logins.lock();
         let is_usable = |login: &&Login| match login.peek() {
             Some(Ok(token)) => Some(token.login) != rejected,
             Some(Err(_)) => false,
@@ -117,7 +130,10 @@ impl Session {
         }
         logins.count += 1;
         let next = log_in(Arc::clone(&self.failover), Arc::clone(&self.credentials), logins.count);
-        let next = next.boxed().shared();
+        let next = SpanPolicy::current().apply(without_caller(next));
+        let next = next.with_current_context().boxed().shared();
+        // The callers poll the login too, so a node that is stopping can still log in to deregister.
+        runtime::spawn_until_stop("etcd_login", next.clone().map(drop));
         logins.latest = Some(next.clone());
         next
     }

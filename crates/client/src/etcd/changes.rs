@@ -1,7 +1,9 @@
 //! Records which entries of a shared state have changed, so that a reader need not compare all.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use mutex::Mutex;
 
 /// A reader that has more unread changes than this must read the whole state.
 const MAX_UNREAD_KEYS: usize = 10_000;
@@ -18,7 +20,7 @@ impl<K> ChangedKeys<K> {
     /// that the caller reads afterwards includes these changes.
     #[must_use]
     pub fn take(&self) -> Option<BTreeSet<K>> {
-        lock(&self.0).replace(BTreeSet::new())
+        self.0.lock().replace(BTreeSet::new())
     }
 }
 
@@ -31,15 +33,15 @@ impl<K: Clone + Ord> ChangeRecorder<K> {
     /// Adds a reader, for which all keys count as changed.
     pub(super) fn subscribe(&self) -> ChangedKeys<K> {
         let unread = Arc::new(Mutex::new(None));
-        let mut readers = lock(&self.0);
+        let mut readers = self.0.lock();
         readers.retain(|reader| reader.strong_count() > 0);
         readers.push(Arc::downgrade(&unread));
         ChangedKeys(unread)
     }
 
     pub(super) fn record(&self, key: &K) {
-        for reader in lock(&self.0).iter().filter_map(Weak::upgrade) {
-            match &mut *lock(&reader) {
+        for reader in self.0.lock().iter().filter_map(Weak::upgrade) {
+            match &mut *reader.lock() {
                 Some(keys) if keys.len() < MAX_UNREAD_KEYS => {
                     keys.insert(key.clone());
                 }
@@ -49,12 +51,8 @@ impl<K: Clone + Ord> ChangeRecorder<K> {
     }
 
     pub(super) fn record_all(&self) {
-        for reader in lock(&self.0).iter().filter_map(Weak::upgrade) {
-            *lock(&reader) = None;
+        for reader in self.0.lock().iter().filter_map(Weak::upgrade) {
+            *reader.lock() = None;
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api::coordinator::{InstanceStatus, InstanceValue, SERVICE_PREFIX};
 use api::gateway::SCHEME;
 use bytes::Bytes;
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -167,7 +167,7 @@ impl Discovery {
         };
         decoder.decode_changes();
         let services = decoder.services.subscribe();
-        tasks.spawn_until(stop.clone(), decoder.run());
+        tasks.spawn_until("discovery_decoder", stop.clone(), decoder.run());
         Self { services, changes, tasks: tasks.clone(), stop }
     }
 
@@ -263,7 +263,7 @@ where
             sender.send_if_modified(|current| std::mem::replace(current, next) != *current);
         }
     };
-    tasks.spawn_until(stop, follow);
+    tasks.spawn_until("discovery_view", stop, follow);
     derived
 }
 

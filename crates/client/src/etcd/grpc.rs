@@ -67,6 +67,7 @@ impl GrpcClient {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_invalid| invalid())?
             .origin(uri)
+            .executor(runtime::Executor::CLIENT)
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL);
         let connector = tower::service_fn(move |_: Uri| {
@@ -74,10 +75,10 @@ impl GrpcClient {
             let address = address.clone();
             let tls = Arc::clone(&tls);
             async move {
-                let stream = Priority::External.connect(&address).await?;
+                let stream = Priority::External.connect_socket(&address).await?;
                 stream.set_nodelay(true)?;
                 let stream = if is_secure {
-                    Either::Left(tls.secure(&host, Some(b"h2"), stream).await?)
+                    Either::Left(tls.secure_socket(&host, Some(b"h2"), stream).await?)
                 } else {
                     Either::Right(stream)
                 };

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use erased::{SpawnErased as _, boxed};
+use erased::boxed;
 use resilience::retry::Backoff;
 use resilience::{Clock as _, SystemClock, system_random};
+use runtime::Spawn as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -75,7 +76,7 @@ impl Mirror {
             sender,
             changes: changes.clone(),
         };
-        tasks.spawn_until(stop, task.run());
+        tasks.spawn_until("prefix_cache", stop, task.run());
         Self { snapshot, changes }
     }
 

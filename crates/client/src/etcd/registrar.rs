@@ -5,13 +5,13 @@
 //! therefore never both be admitted from the same read.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use api::coordinator::{InstanceValue, SERVICE_PREFIX};
 use erased::join_all;
 use resilience::{Clock as _, SystemClock};
 use serde::Serialize;
-use tokio::net::TcpStream;
 
 use super::admission::{Admission, Decision, Reachability, Registered, Verdict, identity};
 use super::identity::{record_key, rejection_prefix};
@@ -20,6 +20,7 @@ use super::{
     RegistrationConfig, TxnOp, TxnRequest,
 };
 use crate::Error;
+use crate::descriptors::Priority;
 
 /// Timeout of the connection attempt that checks whether a registered process is running.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -201,8 +202,13 @@ fn json(value: &impl Serialize) -> Result<Vec<u8>, Error> {
 }
 
 async fn probe(value: &InstanceValue) -> Reachability {
-    let address = (value.address.trim_matches(['[', ']']), value.port);
-    match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+    let host = value.address.trim_matches(['[', ']']);
+    let authority = match host.parse() {
+        Ok(ip) => SocketAddr::new(ip, value.port).to_string(),
+        Err(_not_ip) => format!("{host}:{}", value.port),
+    };
+    let connecting = Priority::Service.connect_socket(&authority);
+    match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(_)) => Reachability::Accepts,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Reachability::Refuses,
         Ok(Err(_)) | Err(_) => Reachability::Unknown,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use api::coordinator::{InstanceValue, SERVICE_PREFIX};
-use erased::SpawnErased as _;
 use resilience::retry::Backoff;
 use resilience::{Clock as _, SystemClock, system_random};
+use runtime::Spawn as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -164,7 +164,7 @@ impl RegistrationTask {
         let state = self.state.subscribe();
         let rejection = self.rejection.subscribe();
         let is_withdrawn = self.is_withdrawn.clone();
-        tasks.spawn_erased(self.run(stop));
+        tasks.spawn_essential("service_registration", self.run(stop));
         Registration { state, rejection, is_withdrawn }
     }
 

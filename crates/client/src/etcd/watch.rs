@@ -1,12 +1,13 @@
 //! A single watch stream, which ends with its connection.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::etcd::{self as wire, Blob, Enum, EventType, Int, StreamItem};
 use futures_util::future::BoxFuture;
+use mutex::Mutex;
 use serde::Deserialize;
 use telemetry::trace::WithContext as _;
 
@@ -177,7 +178,7 @@ impl WatchStream {
                 }
                 return Ok(Some(message));
             }
-            let slot = self.watchdog.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let slot = self.watchdog.get_mut();
             let Some(watchdog) = slot.as_mut() else { return Ok(None) };
             let chunk = tokio::select! {
                 biased;

@@ -176,12 +176,12 @@ impl ActiveCall {
         let mut response = match within(self.deadline, sent).await {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => {
-                if !error.is_builder() {
+                if !error.is_invalid_url() {
                     measurement.failed(error_type(&error));
                 }
                 let has_tried_all =
                     retries as usize + 1 >= shared.endpoints.snapshot().iter().count();
-                let is_final = has_tried_all && is_certificate_error(&error);
+                let is_final = has_tried_all && is_certificate_error(error.cause());
                 let error = AttemptError::transport(base, &shared.transport, error);
                 return Err(if is_final { error.without_retry() } else { error });
             }
@@ -239,8 +239,8 @@ impl ActiveCall {
     async fn read_body(&self, base: &Url, response: &mut Response) -> Result<Bytes, AttemptError> {
         let max_bytes = self.call.client.shared.config.max_reply_bytes;
         let mut body = BytesMut::new();
-        let failed =
-            |error| AttemptError::transport(base, &self.call.client.shared.transport, error);
+        let transport = &self.call.client.shared.transport;
+        let failed = |error: reqwest::Error| AttemptError::transport(base, transport, error.into());
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if chunk.len() > max_bytes - body.len() {
                 return Err(AttemptError::too_large(base, max_bytes));

@@ -13,7 +13,9 @@ use api::problem::Code;
 use erased::join_all;
 use futures_util::future::BoxFuture;
 use http::Method;
+use resilience::deadline::{of_caller, within};
 use serde::Deserialize;
+use telemetry::trace::WithContext as _;
 use tokio::sync::{Mutex, watch};
 use url::Url;
 
@@ -60,7 +62,7 @@ struct Endpoint {
 pub(crate) struct Directory {
     config: Config,
     /// Locked during the probes, so that concurrent calls share them.
-    endpoints: Mutex<Vec<Endpoint>>,
+    endpoints: Arc<Mutex<Vec<Endpoint>>>,
     /// The base URLs of each service, in the order of [`Service::ALL`].
     base_urls: [watch::Sender<Arc<Vec<Url>>>; 4],
     /// Counts the changes of `base_urls`.
@@ -77,7 +79,7 @@ impl Directory {
         let endpoints: Vec<_> = urls.into_iter().map(Endpoint::new).collect();
         let base_urls =
             Service::ALL.map(|service| watch::Sender::new(Arc::new(select(&endpoints, service))));
-        let endpoints = Mutex::new(endpoints);
+        let endpoints = Arc::new(Mutex::new(endpoints));
         Arc::new(Self { config, endpoints, base_urls, generation: AtomicUsize::new(0) })
     }
 
@@ -103,7 +105,7 @@ impl Directory {
 
     /// Repeats `send` as long as a wrong node has rejected it and the base URLs have changed.
     pub(super) async fn locate<T>(
-        &self,
+        self: &Arc<Self>,
         send: impl Fn() -> BoxFuture<'static, Result<T, Error>>,
     ) -> Result<T, Error> {
         loop {
@@ -112,7 +114,11 @@ impl Directory {
                 Err(error) if is_unknown_path(&error) => error,
                 result => return result,
             };
-            self.identify(generation).await;
+            let identified = self.identify(generation);
+            match of_caller() {
+                None => identified.await,
+                Some(deadline) => within(deadline, identified).await.unwrap_or_default(),
+            }
             if self.generation.load(Ordering::Acquire) == generation {
                 return Err(error);
             }
@@ -120,11 +126,19 @@ impl Directory {
     }
 
     /// Probes the unidentified endpoints, unless another call has changed the URLs since `generation`.
-    async fn identify(&self, generation: usize) {
-        let mut endpoints = self.endpoints.lock().await;
+    /// The probes continue if this call is cancelled.
+    async fn identify(self: &Arc<Self>, generation: usize) {
+        let mut endpoints = Arc::clone(&self.endpoints).lock_owned().await;
         if self.generation.load(Ordering::Acquire) != generation {
             return;
         }
+        let directory = Arc::clone(self);
+        let probes = async move { directory.probe_all(&mut endpoints).await };
+        // If the task fails, the URLs stay unchanged and the caller returns its own error.
+        let _ = runtime::spawn("identify_endpoints", probes.with_current_context()).await;
+    }
+
+    async fn probe_all(&self, endpoints: &mut [Endpoint]) {
         let mut probes = Vec::new();
         for endpoint in endpoints.iter_mut().filter(|endpoint| endpoint.service.is_none()) {
             probes.push(endpoint.probe(&self.config));
@@ -132,7 +146,7 @@ impl Directory {
         join_all(probes).await;
         let mut has_changed = false;
         for (service, base_urls) in Service::ALL.into_iter().zip(&self.base_urls) {
-            let selected = Arc::new(select(&endpoints, service));
+            let selected = Arc::new(select(endpoints, service));
             has_changed |= base_urls.send_replace(Arc::clone(&selected)) != selected;
         }
         if has_changed {
@@ -196,7 +210,25 @@ fn is_unknown_path(error: &Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+    use testkit::{VirtualTime, eventually};
+
     use super::*;
+
+    #[tokio::test]
+    async fn probes_continue_after_their_caller_is_cancelled() {
+        VirtualTime::enable();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url: Url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        let version = axum::routing::get(async || r#"{"service":"quartet-broker"}"#);
+        let server = axum::serve(listener, axum::Router::new().route("/version", version));
+        let _server = runtime::spawn("server", server.into_future()).abort_on_drop();
+
+        let directory = Directory::new(Config::default(), vec![url.clone()]);
+        assert!(directory.identify(0).now_or_never().is_none());
+        let brokers = &directory.base_urls[Service::Broker as usize];
+        eventually("the broker is identified", async || brokers.borrow()[0] == url).await;
+    }
 
     #[test]
     fn service_prefix_is_appended_to_gateways_only() {

@@ -11,7 +11,7 @@ use resilience::retry::{Failed, Failure, retry_after};
 use url::Url;
 
 use super::{ErrorFormat, is_from_running_node};
-use crate::transport::{Transport, find_cause, root_cause};
+use crate::transport::{Transport, TransportError, find_cause, root_cause};
 use crate::{Error, Outcome};
 
 #[derive(Debug)]
@@ -80,21 +80,22 @@ impl AttemptError {
         Self::new(error, Failure::Rejected { retry_after }, None)
     }
 
-    /// reqwest returned no response, or an incomplete one.
-    pub(super) fn transport(base: &Url, transport: &Transport, cause: reqwest::Error) -> Self {
-        if cause.is_builder() {
+    /// The transport returned no response, or an incomplete one.
+    pub(super) fn transport(base: &Url, transport: &Transport, cause: TransportError) -> Self {
+        if cause.is_invalid_url() {
             let detail = format!("cannot build a valid request URL for {base}");
-            return Self::not_retryable(Error::invalid(detail).because(cause));
+            return Self::not_retryable(Error::invalid(detail).because(cause.into_cause()));
         }
         if let Some(detail) = not_connected(base, transport, &cause) {
             let error = Error::local(Code::Unavailable, Outcome::NotDone, detail);
-            return Self::endpoint_failed(error.because(cause), Failure::NotSent);
+            return Self::endpoint_failed(error.because(cause.into_cause()), Failure::NotSent);
         }
         let detail = format!(
             "the connection to {base} closed before the response was complete; the request may \
              or may not have been executed"
         );
-        let error = Error::local(Code::Indeterminate, Outcome::Unknown, detail).because(cause);
+        let error =
+            Error::local(Code::Indeterminate, Outcome::Unknown, detail).because(cause.into_cause());
         Self::endpoint_failed(error, Failure::NoResponse)
     }
 
@@ -189,7 +190,7 @@ fn may_be_endpoint_fault(error: &Error) -> bool {
 
 /// Explains a failed connection attempt and its remedy. Returns `None` if the server may have read
 /// the request.
-fn not_connected(base: &Url, transport: &Transport, error: &reqwest::Error) -> Option<String> {
+fn not_connected(base: &Url, transport: &Transport, error: &TransportError) -> Option<String> {
     if let Some(cause) = transport.certificate_error(error) {
         return Some(format!("TLS certificate verification failed for {base}: {cause}"));
     }

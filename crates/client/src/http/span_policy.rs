@@ -24,7 +24,7 @@ impl SpanPolicy {
         POLICY.scope(self, future)
     }
 
-    pub(super) fn current() -> Self {
+    pub(crate) fn current() -> Self {
         POLICY.try_with(|policy| *policy).unwrap_or(Self::EveryAttempt)
     }
 

@@ -1,9 +1,10 @@
 //! Session tokens for read-your-writes and monotonic reads.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api::replica::Position;
+use mutex::Mutex;
 
 /// In a sharded store, the bits of an epoch above this one identify its group.
 const GROUP_TAG_SHIFT: u32 = 32;
@@ -15,14 +16,14 @@ pub(super) struct Session(Arc<Mutex<BTreeMap<u64, Position>>>);
 impl Session {
     /// Returns the value of `x-session`, or `None` before the first response.
     pub(super) fn token(&self) -> Option<String> {
-        let positions: Vec<String> = self.positions().values().map(Position::to_string).collect();
+        let positions: Vec<String> = self.0.lock().values().map(Position::to_string).collect();
         (!positions.is_empty()).then(|| positions.join(","))
     }
 
     /// Merges the token of a response. Responses can arrive out of order, so positions only
     /// advance.
     pub(super) fn observe(&self, token: &str) {
-        let mut positions = self.positions();
+        let mut positions = self.0.lock();
         for position in token.split(',').filter_map(|part| part.trim().parse::<Position>().ok()) {
             let newest = positions.entry(position.epoch >> GROUP_TAG_SHIFT).or_default();
             *newest = position.max(*newest);
@@ -30,11 +31,7 @@ impl Session {
     }
 
     pub(super) fn reset(&self) {
-        self.positions().clear();
-    }
-
-    fn positions(&self) -> MutexGuard<'_, BTreeMap<u64, Position>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clear();
     }
 }
 

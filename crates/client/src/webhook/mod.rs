@@ -23,7 +23,7 @@ pub use crate::ssrf::{AddressPolicy, Forbidden};
 use crate::TlsConfig;
 use crate::descriptors::Priority;
 use crate::span::client_span;
-use crate::transport::{Transport, TransportConfig, find_cause, root_cause};
+use crate::transport::{Transport, TransportConfig, TransportError, find_cause, root_cause};
 
 const USER_AGENT: &str = concat!("quartet-webhooks/", env!("CARGO_PKG_VERSION"));
 /// Maximum number of response body bytes that are read. The rest is ignored.
@@ -157,7 +157,7 @@ impl Caller {
     }
 }
 
-fn call_error(error: &reqwest::Error, transport: &Transport, host: String) -> CallError {
+fn call_error(error: &TransportError, transport: &Transport, host: String) -> CallError {
     if let Some(forbidden) = find_cause::<Forbidden>(error) {
         return forbidden.clone().into();
     }
@@ -167,7 +167,7 @@ fn call_error(error: &reqwest::Error, transport: &Transport, host: String) -> Ca
                 transport.setting_names().and_then(|_| transport.certificate_error(error));
             CallError::Untrusted { host, reason: explained.unwrap_or_else(|| invalid.to_string()) }
         }
-        _ if error.is_connect() || error.is_builder() => {
+        _ if error.is_connect() || error.is_invalid_url() => {
             CallError::NotReached { host, reason: root_cause(error) }
         }
         _ => CallError::HungUp,

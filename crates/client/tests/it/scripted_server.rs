@@ -1,5 +1,7 @@
 //! An HTTP server that responds from a script and records the requests.
 
+#![expect(clippy::disallowed_methods, reason = "the tasks end with the server")]
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

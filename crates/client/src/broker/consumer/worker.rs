@@ -85,7 +85,7 @@ impl Workers {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the worker awaits the task or aborts it")]
+    #[expect(clippy::disallowed_methods, reason = "only applications run a consumer")]
     async fn process(
         &self,
         deliveries: Vec<Delivery>,

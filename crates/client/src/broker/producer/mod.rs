@@ -7,13 +7,14 @@ mod batch;
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api::broker::{PublishLine, SendLine};
 use api::headers;
 use api::problem::Code;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use mutex::Mutex;
 use serde::Serialize;
 use telemetry::trace::{self, ActiveSpan, Span, SpanHandle};
 use tokio::sync::{Semaphore, oneshot};
@@ -163,9 +164,9 @@ impl Producer {
         result
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the task ends when no caller is waiting")]
+    #[expect(clippy::disallowed_methods, reason = "only applications use a producer")]
     fn enqueue(&self, destination: Destination, message: Pending) {
-        match self.lanes().entry(destination) {
+        match self.lanes.lock().entry(destination) {
             Entry::Occupied(mut lane) => lane.get_mut().push_back(message),
             Entry::Vacant(lane) => {
                 let producer = self.clone();
@@ -182,7 +183,7 @@ impl Producer {
 
     /// Takes the next batch, without expired or cancelled messages, or removes the lane if it is empty.
     fn next_batch(&self, destination: &Destination) -> Option<Vec<Pending>> {
-        let mut lanes = self.lanes();
+        let mut lanes = self.lanes.lock();
         let lane = lanes.get_mut(destination)?;
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -202,10 +203,6 @@ impl Producer {
             return None;
         }
         Some(batch)
-    }
-
-    fn lanes(&self) -> MutexGuard<'_, HashMap<Destination, VecDeque<Pending>>> {
-        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

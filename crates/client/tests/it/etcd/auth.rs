@@ -8,8 +8,11 @@ use client::etcd::{
     RegistrationState, TxnOp, TxnRequest, WatchRequest,
 };
 use client::http::{Client, Config, Path};
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use http::Method;
+use resilience::deadline::{Deadline, for_caller};
+use resilience::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 use testkit::VirtualTime;
 
@@ -163,6 +166,18 @@ async fn concurrent_calls_share_one_login() {
         assert_eq!(got.unwrap(), None);
     }
     assert_eq!((logins(&peer), peer.received().len()), (1, 9));
+}
+
+#[tokio::test]
+async fn login_outlives_cancellation_and_deadline_of_first_call() {
+    let peer = ScriptedServer::start([ok(r#"{"token":"t.1"}"#), ok("{}")]).await;
+    let etcd = user(&peer);
+    let expired = Deadline::after(SystemClock.now(), Duration::ZERO);
+    let first = for_caller(expired, etcd.get(b"a")).now_or_never();
+    assert!(first.is_none_or(|result| result.is_err()));
+    testkit::eventually("the login arrives", async || logins(&peer) == 1).await;
+    etcd.get(b"a").await.unwrap();
+    assert_eq!((logins(&peer), peer.received().len()), (1, 2));
 }
 
 #[tokio::test]

@@ -3,8 +3,9 @@
 //! A request is sent once, to the URL that it names: redirects, proxies and reqwest's retries are
 //! disabled, and a response body is not decompressed.
 
-use std::error::Error;
-use std::io;
+mod error;
+mod simulated;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::descriptors::Priority;
 use crate::ssrf::{AddressPolicy, Resolver};
 use crate::tls::{self, TlsConfig};
 use crate::tls_remedy::SettingNames;
+pub(crate) use error::{TransportError, error_type, find_cause, is_certificate_error, root_cause};
 
 #[derive(Debug)]
 pub(crate) struct TransportConfig {
@@ -58,7 +60,11 @@ impl Transport {
         url: Url,
         headers: HeaderMap,
         body: Bytes,
-    ) -> reqwest::Result<Response> {
+    ) -> Result<Response, TransportError> {
+        if let Some(host) = runtime::simulation::host() {
+            let sent = simulated::send(host, &self.config, method, url, headers, body);
+            return Box::pin(sent).await;
+        }
         let client = if url.scheme() != "https" {
             self.http.get_or_init(|| self.build(tls::without_roots()))
         } else if let Some(client) = self.https.get() {
@@ -73,7 +79,7 @@ impl Transport {
         let mut request = Request::new(method, url);
         *request.headers_mut() = headers;
         *request.body_mut() = Some(body.into());
-        client.execute(request).await.map_err(reqwest::Error::without_url)
+        client.execute(request).await.map_err(|error| error.without_url().into())
     }
 
     /// The names of the TLS settings, if the program has given them.
@@ -83,7 +89,7 @@ impl Transport {
 
     /// Describes a failure that a certificate caused, with its remedy. The server has then read no
     /// request, although TLS 1.3 reports a rejected client certificate only after one was sent.
-    pub(crate) fn certificate_error(&self, error: &reqwest::Error) -> Option<String> {
+    pub(crate) fn certificate_error(&self, error: &TransportError) -> Option<String> {
         let cause = find_cause(error)?;
         let remedy = self.setting_names().unwrap_or(SettingNames::LIBRARY).remedy(cause)?;
         Some(format!("{cause}; {remedy}"))
@@ -118,36 +124,4 @@ impl Transport {
         let builder = builder.tcp_user_timeout(None);
         builder.build().expect("reqwest uses the same rustls version as this crate")
     }
-}
-
-/// Iterates over an error and its causes, outermost first.
-fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    std::iter::successors(Some(error), |&error| {
-        // `io::Error::source` skips the error that it wraps.
-        match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-            Some(wrapped) => Some(wrapped as &(dyn Error + 'static)),
-            None => error.source(),
-        }
-    })
-}
-
-/// Returns the outermost cause of type `E`.
-pub(crate) fn find_cause<E: Error + 'static>(error: &reqwest::Error) -> Option<&E> {
-    causes(error).find_map(|cause| cause.downcast_ref())
-}
-
-/// Returns true if the server's certificate was rejected, which no retry changes.
-pub(crate) fn is_certificate_error(error: &(dyn Error + 'static)) -> bool {
-    causes(error)
-        .any(|cause| matches!(cause.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))))
-}
-
-/// Returns the message of the innermost cause, such as `Connection refused`.
-pub(crate) fn root_cause(error: &reqwest::Error) -> String {
-    causes(error).last().map(ToString::to_string).unwrap_or_default()
-}
-
-/// Returns the `error.type` of a request that received no response.
-pub(crate) fn error_type(error: &reqwest::Error) -> &'static str {
-    if error.is_connect() { "connect_failed" } else { "connection_lost" }
 }
