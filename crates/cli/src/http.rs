@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::fmt::Write;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -15,6 +15,7 @@ use client::TlsConfig;
 use client::http::{Call, Client, Config, Path, Query, Reply};
 use client::request as typed;
 use http::HeaderValue;
+use mutex::Mutex;
 use resilience::balance::Strategy;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -148,7 +149,7 @@ impl Http {
 
     /// Returns the client for a base URL, which may include a gateway prefix.
     pub(crate) fn client(&self, url: &str) -> Result<Client, HttpError> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         if let Some(client) = clients.get(url) {
             return Ok(client.clone());
         }

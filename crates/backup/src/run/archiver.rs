@@ -5,6 +5,8 @@
 //! A base starts a new set. Until that set has caught up, the archiver also extends the set before it,
 //! so the two overlap and the newest recoverable point keeps advancing.
 
+#![expect(clippy::disallowed_methods, reason = "the jobs end with the archiver")]
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -177,7 +177,10 @@ impl Chain {
         let Batch { frames, checkpoint, has_operations, .. } = batch;
         let header = BatchHeader { has_operations, ..self.next_header(&checkpoint) };
         let file_header = header.clone();
-        let file = erased::spawn_blocking(move || container::encode(&file_header, &frames)).await?;
+        let file = runtime::spawn_blocking("encode_changes", move || {
+            container::encode(&file_header, &frames)
+        })
+        .await?;
         let bytes = file.content.len() as u64;
         let path = layout::batch(self.manifest.set, header.sequence);
         let creation = self.repository.storage().create(&path, file.content).await?;

@@ -101,7 +101,9 @@ impl ChunkWriter {
         let path = layout::chunk(&self.upload, number);
         let repository = self.repository.clone();
         let write = tokio::spawn(async move {
-            let file = erased::spawn_blocking(move || container::encode(&header, &body)).await?;
+            let file =
+                runtime::spawn_blocking("encode_chunk", move || container::encode(&header, &body))
+                    .await?;
             let chunk =
                 ChunkRef { number, bytes: file.content.len() as u64, checksum: file.checksum };
             // The name is unique, so an existing file comes from a retry of this write.

@@ -1,7 +1,6 @@
 //! The [`Source`] that reaches a service over HTTP, directly or through a gateway.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -14,6 +13,7 @@ use client::http::{Client, Config, Method};
 use erased::join_all;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
+use mutex::Mutex;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
@@ -123,7 +123,7 @@ impl Endpoints {
 
     fn renew_standby_pins(&self, current: &Url, request: &Bytes) {
         let urls = self.endpoints.iter().map(|endpoint| &endpoint.url);
-        let mut pins = self.standby_pins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pins = self.standby_pins.lock();
         pins.renew(&self.config, urls.filter(|url| *url != current), request);
     }
 }

@@ -57,6 +57,7 @@ pub(crate) struct RunArgs {
     listen: Option<SocketAddr>,
 }
 
+#[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
 pub(crate) async fn run(args: RunArgs, shared: &SharedArgs) -> Result<()> {
     let source = Arc::new(Endpoints::of_arguments(args.service, shared)?);
     let repository = Repository::new(args.to.open_or_create(shared.ca_file()).await?);

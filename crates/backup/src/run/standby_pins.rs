@@ -23,6 +23,7 @@ pub(super) struct StandbyPins {
 
 impl StandbyPins {
     /// Repeats a request for changes at each of `urls` in the background, if that is due.
+    #[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
     pub(super) fn renew<'a>(
         &mut self,
         config: &Config,

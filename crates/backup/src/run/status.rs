@@ -23,6 +23,7 @@ const MAX_CONNECTIONS: usize = 16;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+#[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
 pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
     let mut connections = JoinSet::new();
     loop {

@@ -51,7 +51,8 @@ impl Directory {
     ) -> Result<T> {
         let root = self.root.clone();
         let full_path = root.join(path);
-        let outcome = erased::spawn_blocking(move || operation(&root, &full_path)).await?;
+        let outcome =
+            runtime::spawn_blocking("archive_file", move || operation(&root, &full_path)).await?;
         outcome.with_context(|| format!("cannot {verb} {}", self.root.join(path).display()))
     }
 }

@@ -23,6 +23,7 @@ const LOOKUP: Lookup =
 const HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 /// Serves `handler` on [`HOST`].
+#[expect(clippy::disallowed_methods, reason = "the baseline has none of Quartet's layers")]
 pub(crate) async fn spawn<H, F, B, E>(
     context: &Context<Settings>,
     handler: H,

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use http_body_util::Empty;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use mutex::Mutex;
 use resilience::SystemClock;
 use resilience::balance::{self, EndpointSet, Report, Tried};
 use resilience::budget::{self, BudgetHandle};
@@ -83,7 +84,7 @@ impl Proxy {
     }
 
     async fn send(&self, request: Outbound) -> io::Result<Response<Incoming>> {
-        let idle = self.idle.lock().expect("the lock is not poisoned").pop();
+        let idle = self.idle.lock().pop();
         let mut sender = match idle {
             Some(sender) => sender,
             None => Box::pin(self.connect()).await?,
@@ -91,10 +92,11 @@ impl Proxy {
         // The connection may still be reading the body of its last response.
         sender.ready().await.map_err(io::Error::other)?;
         let response = sender.send_request(request).await.map_err(io::Error::other)?;
-        self.idle.lock().expect("the lock is not poisoned").push(sender);
+        self.idle.lock().push(sender);
         Ok(response)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the baseline has none of Quartet's layers")]
     async fn connect(&self) -> io::Result<SendRequest<Empty<Bytes>>> {
         let stream = TcpStream::connect(self.upstream).await?;
         stream.set_nodelay(true)?;

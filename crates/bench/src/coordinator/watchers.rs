@@ -125,6 +125,7 @@ struct PutSchedule {
 }
 
 impl PutSchedule {
+    #[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
     async fn run(self, endpoints: &[Endpoint]) -> anyhow::Result<Stats> {
         let start = Instant::now();
         let mut writers = JoinSet::new();

@@ -78,6 +78,7 @@ pub(crate) struct Response {
 }
 
 impl Connection {
+    #[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
     pub(crate) async fn open(endpoint: &Endpoint) -> anyhow::Result<Self> {
         let stream = TokioIo::new(endpoint.connect().await?);
         let (sender, connection) =

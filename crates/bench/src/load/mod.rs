@@ -103,6 +103,7 @@ impl Load {
 }
 
 /// Runs `work` on a dedicated thread with its own runtime, so that other tasks cannot delay it.
+#[expect(clippy::disallowed_methods, reason = "a load generator is not a node")]
 pub(crate) async fn on_thread<T, F>(name: &str, work: F) -> anyhow::Result<T>
 where
     T: Send + 'static,
@@ -211,6 +212,7 @@ mod tests {
     use super::*;
 
     /// Responds to each read, which is one request, with the same bytes.
+    #[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
     async fn serve(listener: TcpListener, response: &'static str) {
         let mut connections = JoinSet::new();
         while let Ok((mut stream, _)) = listener.accept().await {

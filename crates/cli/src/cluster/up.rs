@@ -209,6 +209,7 @@ fn prepare(cluster: &Cluster, plan: &Plan, owner: Option<i32>) -> anyhow::Result
 }
 
 /// Reaps the children and reports each exit. Never returns.
+#[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
 async fn reap_children(nodes: Vec<RunningNode>) {
     let mut exits = JoinSet::new();
     for node in nodes {

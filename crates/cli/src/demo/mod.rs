@@ -160,6 +160,7 @@ async fn otlp_endpoint(args: &DemoArgs) -> Option<String> {
     found.then(|| JAEGER_OTLP.to_owned())
 }
 
+#[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
 async fn replay(
     cluster: &Cluster,
     plan: &up::Plan,

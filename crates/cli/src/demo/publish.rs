@@ -27,6 +27,7 @@ pub(crate) struct PublishStats {
 }
 
 /// Publishes all flights and returns once each is acknowledged.
+#[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
 pub(crate) async fn all(demo: &Arc<Demo>, flights: Vec<Flight>) -> anyhow::Result<PublishStats> {
     let mut assigned: BTreeMap<String, usize> = BTreeMap::new();
     let mut lanes: BTreeMap<usize, Vec<Flight>> = BTreeMap::new();

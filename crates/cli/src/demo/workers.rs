@@ -20,6 +20,7 @@ const QUEUE_WORKERS: usize = 2;
 const BATCH_SIZE: u32 = 64;
 
 /// Spawns the consumers, which run until `demo.done` is cancelled.
+#[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
 pub(crate) fn spawn(demo: &Arc<Demo>) -> JoinSet<anyhow::Result<()>> {
     let subscription = Source::Subscription { topic: TOPIC, name: SUBSCRIPTION };
     let mut consumers = JoinSet::new();

@@ -1,5 +1,7 @@
 //! Black-box tests of the service binaries and the CLI. `scripts/test` builds the binaries first.
 
+#![expect(clippy::disallowed_methods, reason = "the tasks of a test end with the test")]
+
 #[cfg(test)]
 mod load;
 #[cfg(test)]

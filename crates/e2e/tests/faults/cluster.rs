@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::etcd::GrpcClient;
 use e2e::Disk;
+use mutex::{Mutex, MutexGuard};
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use testkit::eventually;
@@ -279,7 +280,7 @@ fn wait_for_other_fault_tests() {
     static RUNNING: Mutex<()> = Mutex::new(());
     thread_local! {
         static GUARD: MutexGuard<'static, ()> =
-            RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+            RUNNING.lock();
     }
     GUARD.with(|_| ());
 }

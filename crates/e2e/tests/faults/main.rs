@@ -18,6 +18,8 @@
 //! **Invariant:** no test asserts a duration. Tests wait for conditions, with generous timeouts.
 //! **Invariant:** a run leaves no processes, network namespaces or mounts behind.
 
+#![expect(clippy::disallowed_methods, reason = "the tasks of a test end with the test")]
+
 #[cfg(test)]
 mod cluster;
 #[cfg(test)]

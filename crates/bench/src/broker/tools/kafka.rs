@@ -71,6 +71,7 @@ impl<'a> Client<'a> {
     }
 
     /// Publishes until the JVMs have compiled their hot code, or for about `limit`.
+    #[expect(clippy::disallowed_methods, reason = "a benchmark is not a node")]
     pub(in crate::broker) async fn warm_up(
         &mut self,
         connections: u16,

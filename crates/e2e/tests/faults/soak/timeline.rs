@@ -1,8 +1,8 @@
 //! The faults, client results and resource samples of a soak run, by seconds since its start.
 
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use mutex::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::deployment::Service;
@@ -45,7 +45,7 @@ impl Timeline {
     }
 
     pub(super) fn events(&self) -> MutexGuard<'_, Events> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
+        self.events.lock()
     }
 
     pub(super) fn record_write(
