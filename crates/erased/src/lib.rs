@@ -12,11 +12,7 @@ mod collections;
 mod join;
 mod json;
 
-/// Makes an `async fn` return a boxed future.
-///
-/// The body of an ordinary `async fn` is compiled again in each crate that awaits it, together with
-/// everything that it awaits. The body of a boxed one is compiled only in its own crate.
-pub use async_recursion::async_recursion as boxed;
+pub use boxed::boxed;
 pub use collections::{InsertEach, SortErased};
 pub use join::join_all;
 pub use json::from_json;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
+use erased::boxed;
 use messaging::dispatch::NotLeading;
 use messaging::frame::{Envelope, Record};
 use messaging::ids::{Millis, Name, SubscriptionId};
@@ -90,8 +90,8 @@ struct Forwarder {
     routed_at: Instant,
 }
 
-#[async_trait]
 impl MoveSource for Forwarder {
+    #[boxed]
     async fn claim(&mut self) -> Result<Arrivals, MessageError> {
         let ctx = self.subscription.ctx.clone();
         let id = self.subscription.id;
@@ -129,6 +129,7 @@ impl MoveSource for Forwarder {
         }
     }
 
+    #[boxed]
     async fn route(&mut self, ids: &[u64]) -> Result<RoutedBatch, MessageError> {
         let node = &self.exchanges.node;
         self.routed_at = node.clock.now();
@@ -164,10 +165,12 @@ impl MoveSource for Forwarder {
         Ok(RoutedBatch { messages, unread_from: read.unread_from })
     }
 
+    #[boxed]
     async fn missing(&self, ids: Vec<u64>) -> Result<Vec<u64>, MessageError> {
         self.subscription.missing(ids).await
     }
 
+    #[boxed]
     async fn remove(&self, ids: Vec<u64>, outcome: MoveOutcome) -> Result<(), MessageError> {
         let count = ids.len() as u64;
         if outcome == MoveOutcome::Discarded {
@@ -192,6 +195,7 @@ impl MoveSource for Forwarder {
         Some(&self.forward.exchange)
     }
 
+    #[boxed]
     async fn changed(&self) {
         let LedSubscription { ctx, id, .. } = &self.subscription;
         let Some(seen) = self.seen else { return };
@@ -217,6 +221,7 @@ impl MoveSource for Forwarder {
     }
 
     /// The subscription's retry and dead-letter settings apply to a message that a topic rejects.
+    #[boxed]
     async fn reject(&self, id: u64, error: &MessageError) -> Vec<u64> {
         if matches!(error, MessageError::ExceedsCapacity { .. }) {
             return Vec::new();
@@ -232,6 +237,7 @@ impl MoveSource for Forwarder {
         returned
     }
 
+    #[boxed]
     async fn close(&self) {
         let id = self.subscription.id;
         let unpark = move |machine: &mut PartitionMachine| {

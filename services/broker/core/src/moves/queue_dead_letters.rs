@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use consensus::GroupId;
+use erased::boxed;
 use messaging::dispatch::PendingDeadLetter;
 use messaging::frame::Envelope;
 use messaging::ids::{MessageId, Name};
@@ -224,14 +224,15 @@ impl QueueDeadLetters {
     }
 }
 
-#[async_trait]
 impl MoveSource for QueueDeadLetters {
+    #[boxed]
     async fn claim(&mut self) -> Result<Arrivals, MessageError> {
         let ids =
             self.ctx.group.local(|machine| machine.state.claim_dead_letters(MAX_BATCH)).await?;
         Ok(Arrivals { ids, replaces_earlier: false })
     }
 
+    #[boxed]
     async fn route(&mut self, ids: &[u64]) -> Result<RoutedBatch, MessageError> {
         let settings = |machine: &mut QueueMachine| {
             (machine.state.config().clone(), machine.state.options().clone())
@@ -270,6 +271,7 @@ impl MoveSource for QueueDeadLetters {
         Ok(batch)
     }
 
+    #[boxed]
     async fn missing(&self, mut ids: Vec<u64>) -> Result<Vec<u64>, MessageError> {
         let missing = move |machine: &mut QueueMachine| {
             ids.retain(|id| machine.state.dispatcher().dead_letter(*id).is_none());
@@ -278,6 +280,7 @@ impl MoveSource for QueueDeadLetters {
         Ok(self.ctx.group.local(missing).await?)
     }
 
+    #[boxed]
     async fn remove(&self, ids: Vec<u64>, outcome: MoveOutcome) -> Result<(), MessageError> {
         let ctx = &self.ctx;
         let mut messages = self.find(ids).await?;
@@ -309,6 +312,7 @@ impl MoveSource for QueueDeadLetters {
         trace::dead_letter(tracer, &self.source, &self.target, envelopes)
     }
 
+    #[boxed]
     async fn record_blocked(
         &self,
         messages: Vec<(u64, Vec<GroupId>)>,
@@ -322,6 +326,7 @@ impl MoveSource for QueueDeadLetters {
         Ok(true)
     }
 
+    #[boxed]
     async fn cyclic_send(&self, sink: &Sink) -> Option<CyclicSend> {
         let (Sink::NamedQueue(queue) | Sink::RoutedQueue(queue)) = sink else { return None };
         let directory = self.ctx.node().directory();

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use consensus::GroupId;
+use erased::boxed;
 use messaging::frame::Envelope;
 use messaging::ids::Name;
 use messaging::queue::CyclicSend;
@@ -66,18 +66,21 @@ pub(super) enum MoveOutcome {
 }
 
 /// The messages that one leader must move. All lists of IDs ascend.
-#[async_trait]
 pub(super) trait MoveSource: Send + Sync {
     /// Returns messages that no earlier call has returned.
+    #[boxed]
     async fn claim(&mut self) -> Result<Arrivals, MessageError>;
 
     /// Reads the leading messages of `ids`, and finds their destinations.
+    #[boxed]
     async fn route(&mut self, ids: &[u64]) -> Result<RoutedBatch, MessageError>;
 
     /// Returns those of `ids` that have left the source.
+    #[boxed]
     async fn missing(&self, ids: Vec<u64>) -> Result<Vec<u64>, MessageError>;
 
     /// Removes messages from the source, and counts them.
+    #[boxed]
     async fn remove(&self, ids: Vec<u64>, outcome: MoveOutcome) -> Result<(), MessageError>;
 
     /// Describes the move of a batch that was just routed.
@@ -89,6 +92,7 @@ pub(super) trait MoveSource: Send + Sync {
     }
 
     /// Resolves when [`Self::claim`] may have messages, for a source whose owner does not wake the mover.
+    #[boxed]
     async fn changed(&self) {
         std::future::pending().await
     }
@@ -105,21 +109,25 @@ pub(super) trait MoveSource: Send + Sync {
 
     /// Records that messages are blocked, each with the groups that have a copy. Returns false if the
     /// source cannot record that yet.
+    #[boxed]
     async fn record_blocked(&self, _: Vec<(u64, Vec<GroupId>)>) -> Result<bool, MessageError> {
         Ok(true)
     }
 
     /// Returns the exemption from the limits of a full sink that forms a cycle with this source.
+    #[boxed]
     async fn cyclic_send(&self, _: &Sink) -> Option<CyclicSend> {
         None
     }
 
     /// Reports that a sink can never accept a message. Returns the messages that the source takes back,
     /// and may offer again.
+    #[boxed]
     async fn reject(&self, _: u64, _: &MessageError) -> Vec<u64> {
         Vec::new()
     }
 
     /// Runs when the mover is no longer needed.
+    #[boxed]
     async fn close(&self) {}
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use erased::boxed;
 use messaging::frame::Envelope;
 use messaging::ids::{Name, SubscriptionId};
 use messaging::subscription::SettleReason;
@@ -49,8 +49,8 @@ impl SubscriptionDeadLetters {
     }
 }
 
-#[async_trait]
 impl MoveSource for SubscriptionDeadLetters {
+    #[boxed]
     async fn claim(&mut self) -> Result<Arrivals, MessageError> {
         let id = self.subscription.id;
         let claim = move |machine: &mut PartitionMachine| {
@@ -63,6 +63,7 @@ impl MoveSource for SubscriptionDeadLetters {
         })
     }
 
+    #[boxed]
     async fn route(&mut self, ids: &[u64]) -> Result<RoutedBatch, MessageError> {
         let ids = ids.to_vec();
         let lookup = self.subscription.with_leader(move |leader| {
@@ -101,10 +102,12 @@ impl MoveSource for SubscriptionDeadLetters {
         Ok(RoutedBatch { messages, unread_from: read.unread_from })
     }
 
+    #[boxed]
     async fn missing(&self, ids: Vec<u64>) -> Result<Vec<u64>, MessageError> {
         self.subscription.missing(ids).await
     }
 
+    #[boxed]
     async fn remove(&self, ids: Vec<u64>, outcome: MoveOutcome) -> Result<(), MessageError> {
         let count = ids.len() as u64;
         if outcome == MoveOutcome::Discarded {
