@@ -7,7 +7,7 @@ use std::path::Path;
 
 use consensus::{GroupId, Index, NodeId, NodeSet};
 use serde::{Deserialize, Serialize};
-use storage::{FileSystem as _, RealFileSystem};
+use storage::internal::{file_system, replace_file};
 
 use crate::error::OpenError;
 use crate::membership::MemberInfo;
@@ -88,7 +88,7 @@ struct IdentityFile {
 pub(crate) fn load_or_generate(data_dir: &Path) -> Result<Identity, OpenError> {
     let path = data_dir.join(FILE);
     let failed = |source| OpenError::Identity { path: path.clone(), source };
-    match RealFileSystem.open(&path) {
+    match file_system().open(&path) {
         Ok(file) => {
             let size = usize::try_from(file.size().map_err(failed)?).unwrap_or(0).min(4096);
             let mut bytes = vec![0; size];
@@ -108,7 +108,7 @@ pub(crate) fn store(data_dir: &Path, Identity { node, joined }: Identity) -> Res
     let on_disk = IdentityFile { node: format!("{:016x}", node.0), joined };
     let bytes = serde_json::to_vec(&on_disk).expect("serializing a node ID cannot fail");
     let path = data_dir.join(FILE);
-    let written = RealFileSystem.replace_file(&path, &bytes);
+    let written = replace_file(&path, &bytes);
     written.map_err(|source| OpenError::Identity { path, source })
 }
 

@@ -1,9 +1,9 @@
-//! Reports panics of essential tasks and threads. The process must then exit, because their callers
-//! would wait forever.
+//! Reports the panics of the driver, the apply task and the snapshots to
+//! [`Groups::failed`](crate::Groups::failed).
+//!
+//! In a service, the `runtime::Owner` stops the node after the panic of any essential task. A program
+//! without an owner learns of a panic only in this way.
 
-use std::panic::AssertUnwindSafe;
-
-use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
 /// Holds the name of the task that panicked, if any. Clones share it.
@@ -25,17 +25,16 @@ impl PanicAlarm {
         self.0.subscribe()
     }
 
-    /// Returns a guard for work on a dedicated thread.
+    /// Returns a guard for the work with this name.
     pub(crate) fn arm(&self, name: &'static str) -> PanicGuard {
         PanicGuard { name, alarm: self.clone() }
     }
+}
 
-    /// Runs `task` and raises the alarm if it panics.
-    pub(crate) async fn watch(self, name: &'static str, task: impl Future<Output = ()>) {
-        if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
-            self.0.send_replace(Some(name));
-            std::panic::resume_unwind(panic);
-        }
+impl PanicGuard {
+    /// Runs `task` under this guard.
+    pub(crate) async fn watch(self, task: impl Future<Output = ()>) {
+        task.await;
     }
 }
 

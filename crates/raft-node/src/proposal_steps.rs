@@ -12,10 +12,11 @@
 //! | `raft.commit` | the append, or the leader's reply | the entry is committed, or applied on a follower |
 //! | `raft.apply` | the commit | the proposer has the result |
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use consensus::{GroupId, Index, NodeId, Term};
+use mutex::Mutex;
 use telemetry::trace::{Timeline, Value};
 
 /// The times of one batch on the leader.
@@ -57,24 +58,20 @@ impl BatchTimes {
         Self { group, term, appended: now(), leader, progress }
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn note_durable(&self, node: NodeId) {
-        let mut progress = self.progress();
+        let mut progress = self.progress.lock();
         if let Some(member) = progress.members.iter_mut().find(|member| member.node == node) {
             member.durable.get_or_insert_with(now);
         }
     }
 
     pub(crate) fn note_committed(&self) {
-        self.progress().committed = Some(now());
+        self.progress.lock().committed = Some(now());
     }
 
     /// The members that have not acknowledged the batch, separated by commas.
     pub(crate) fn unacknowledged(&self) -> String {
-        self.progress().names(|member| member.durable.is_none())
+        self.progress.lock().names(|member| member.durable.is_none())
     }
 
     /// Writes the steps of the entry at `index` until `ended`. Returns the time of its commit, if known.
@@ -85,7 +82,7 @@ impl BatchTimes {
         outcome: EntryOutcome,
         ended: Instant,
     ) -> Option<Instant> {
-        let progress = self.progress();
+        let progress = self.progress.lock();
         for member in &progress.members {
             let Some(durable) = member.durable else { continue };
             if member.node == self.leader {

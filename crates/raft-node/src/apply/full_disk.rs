@@ -7,9 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use consensus::GroupId;
-use erased::SpawnErased as _;
 use storage::SpaceReserve;
-use tokio_util::task::TaskTracker;
 
 use super::ApplyTask;
 use super::group::GroupApplier;
@@ -28,13 +26,11 @@ pub(super) struct FullDisk {
     checks: u64,
     /// The check at which the reserve is allocated next.
     acquire_at: u64,
-    /// Makes a shutdown wait for an allocation of the reserve.
-    tasks: TaskTracker,
 }
 
 impl FullDisk {
     /// Sizes the reserve for rewriting a segment of which half is live.
-    pub(super) fn new(config: &Config, tasks: TaskTracker) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
         let reserve = SpaceReserve::new(&config.data_dir, config.wal.segment_bytes / 2);
         Self {
             reserve: Arc::new(reserve),
@@ -42,7 +38,6 @@ impl FullDisk {
             segment_bytes: config.wal.segment_bytes,
             checks: 0,
             acquire_at: 0,
-            tasks,
         }
     }
 }
@@ -83,7 +78,7 @@ impl ApplyTask {
         } else if should_acquire {
             state.acquire_at = state.checks + RECOVERED_CHECKS;
             let reserve = Arc::clone(&state.reserve);
-            state.tasks.spawn_blocking_erased(move || reserve.acquire());
+            runtime::spawn_blocking("acquire_reserve", move || reserve.acquire());
         }
         if self.pins.enforce_limits(if is_full { 0 } else { free }) {
             self.check_released_entries();

@@ -1,7 +1,6 @@
 //! The apply task. It owns the state machines, applies committed entries, replies to proposers and
 //! readers, and triggers snapshots.
 
-mod background;
 mod full_disk;
 mod group;
 mod periodic;
@@ -177,7 +176,7 @@ impl ApplyTask {
         snapshotter: Snapshotter,
         proposal_seconds: Histogram,
     ) -> Self {
-        let full_disk = FullDisk::new(config, snapshotter.tasks.clone());
+        let full_disk = FullDisk::new(config);
         Self {
             wal,
             pins,
@@ -429,7 +428,8 @@ impl ApplyTask {
 
 async fn read_back(wal: &Wal, group: GroupId, from: Index) -> Result<Vec<Entry>, ReadError> {
     let wal = wal.clone();
-    let read = erased::spawn_blocking(move || wal.read(group, from, TURN_BYTES)).await;
+    let read =
+        runtime::spawn_blocking("read_committed", move || wal.read(group, from, TURN_BYTES)).await;
     // The task fails only during shutdown.
     read.unwrap_or_else(|_stopping| Ok(Vec::new())).inspect_err(|error| {
         tracing::error!(%group, %error, "cannot read committed entries");

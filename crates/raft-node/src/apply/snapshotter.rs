@@ -4,13 +4,11 @@
 use std::sync::Arc;
 
 use consensus::{GroupId, Index, SnapshotMeta, Ticket};
-use erased::SpawnErased as _;
 use storage::snapshot::SnapshotStore;
-use tokio::sync::{Semaphore, mpsc};
-use tokio::time::Duration;
-use tokio_util::task::TaskTracker;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::{Duration, timeout};
 
-use crate::apply::{ApplyInput, UnsavedSnapshot, background};
+use crate::apply::{ApplyInput, UnsavedSnapshot};
 use crate::inbox::{Input, Install, Snapshotted, send_to_driver};
 use crate::panic_guard::PanicAlarm;
 use crate::snapshots::SnapshotFile;
@@ -27,7 +25,6 @@ pub(crate) struct Snapshotter {
     store: Arc<SnapshotStore>,
     apply: mpsc::WeakSender<ApplyInput>,
     driver: mpsc::WeakSender<Input>,
-    pub(super) tasks: TaskTracker,
     permits: Arc<Semaphore>,
     alarm: PanicAlarm,
 }
@@ -37,11 +34,10 @@ impl Snapshotter {
         store: Arc<SnapshotStore>,
         apply: mpsc::WeakSender<ApplyInput>,
         driver: mpsc::WeakSender<Input>,
-        tasks: TaskTracker,
         alarm: PanicAlarm,
     ) -> Self {
         let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
-        Self { store, apply, driver, tasks, permits, alarm }
+        Self { store, apply, driver, permits, alarm }
     }
 
     /// Starts a snapshot of `machine`. Returns false if the concurrency limit is reached or no
@@ -63,42 +59,52 @@ impl Snapshotter {
         // After an unreported panic the group would never be snapshotted again, and its log would
         // grow without limit.
         let guard = self.alarm.arm("snapshot");
-        let work = move || {
+        let index = snapshot.index;
+        let (report, outcome) = oneshot::channel();
+        let write = move || {
             let _guard = guard;
-            let index = snapshot.index;
-            let term = snapshot.term;
-            let saved = store.save_with(group, (index, term), |file| {
+            let saved = store.save_with(group, (index, snapshot.term), |file| {
                 SnapshotFile::write_header(&snapshot.membership, file)?;
                 encode(file)
             });
-            let written = match saved {
-                Ok(len) => {
+            if saved.is_ok() {
+                discard_overtaken_download(&store, group, index);
+            }
+            // The runtime may be shutting down.
+            let _ = report.send(saved.map(|bytes| Snapshotted { group, snapshot, keep, bytes }));
+        };
+        if let Err(error) = runtime::spawn_low_priority("snapshot", write) {
+            tracing::warn!(%group, %error, "cannot start a snapshot thread");
+            return false;
+        }
+        runtime::spawn("report_snapshot", async move {
+            let written = match outcome.await {
+                Ok(Ok(snapshotted)) => {
+                    let written = (index, snapshotted.bytes);
                     // The log may be compacted only now that the file is durable.
-                    let snapshotted = Snapshotted { group, snapshot, keep, bytes: len };
-                    send(&driver, Input::Snapshotted(snapshotted));
-                    discard_overtaken_download(&store, group, index);
-                    Some((index, len))
+                    send_to_driver(&driver, Input::Snapshotted(snapshotted)).await;
+                    Some(written)
                 }
-                Err(error) => {
+                Ok(Err(error)) => {
                     tracing::warn!(%group, %index, %error, "cannot write a snapshot; log not \
                         compacted");
                     None
                 }
+                Err(_panicked) => return,
             };
             drop(permit);
-            send(&apply, ApplyInput::Snapshotted { group, written });
-        };
-        background::spawn(&self.tasks, "snapshot", work)
-            .inspect_err(|error| tracing::warn!(%group, %error, "cannot start a snapshot thread"))
-            .is_ok()
+            send_to_apply(&apply, ApplyInput::Snapshotted { group, written }).await;
+        });
+        true
     }
 
     /// Returns the size of a group's snapshot file, or 0 if it has none.
     pub(crate) fn stored_bytes(&self, group: GroupId) -> u64 {
-        std::fs::metadata(self.store.path(group)).map_or(0, |file| file.len())
+        storage::internal::file_size(&self.store.path(group)).unwrap_or(0)
     }
 
-    /// Saves a fetched snapshot. The group is blocked until then, so this retries indefinitely.
+    /// Saves a fetched snapshot. The group is blocked until then, so this retries until the apply
+    /// task exits.
     pub(crate) fn save_fetched(&self, group: GroupId, file: UnsavedSnapshot) {
         let UnsavedSnapshot { ticket, snapshot, body } = file;
         let store = self.store.clone();
@@ -107,12 +113,12 @@ impl Snapshotter {
         let index = snapshot.index;
         let term = snapshot.term;
         let driver = self.driver.clone();
-        self.tasks.spawn_erased(async move {
+        runtime::spawn("save_fetched_snapshot", async move {
             loop {
                 let to = store.clone();
                 let body = body.clone();
                 let guard = alarm.arm("snapshot");
-                let saved = erased::spawn_blocking(move || {
+                let saved = runtime::spawn_blocking("save_snapshot", move || {
                     let _guard = guard;
                     body.save(&to, group, index, term)
                 });
@@ -125,16 +131,12 @@ impl Snapshotter {
                     }
                     Err(_stopping) => return,
                 }
-                if apply.strong_count() == 0 {
+                let Some(apply) = apply.upgrade() else { return };
+                if timeout(RETRY_DELAY, apply.closed()).await.is_ok() {
                     return;
                 }
-                tokio::time::sleep(RETRY_DELAY).await;
             }
-            if let Some(apply) = apply.upgrade() {
-                let saved = ApplyInput::Saved { group, ticket, snapshot };
-                // The apply task may have exited.
-                let _ = apply.send(saved).await;
-            }
+            send_to_apply(&apply, ApplyInput::Saved { group, ticket, snapshot }).await;
         });
     }
 
@@ -163,17 +165,13 @@ impl Snapshotter {
 
     fn notify_driver(&self, input: Input) {
         let driver = self.driver.clone();
-        self.tasks.spawn_erased(async move {
-            if let Some(driver) = driver.upgrade() {
-                let _ = driver.send(input).await;
-            }
-        });
+        runtime::spawn("notify_driver", async move { send_to_driver(&driver, input).await });
     }
 
     /// Deletes the snapshot of a removed group.
     pub(crate) fn discard(&self, group: GroupId) {
         let store = self.store.clone();
-        self.tasks.spawn_blocking_erased(move || {
+        runtime::spawn_blocking("remove_snapshot", move || {
             if let Err(error) = store.remove(group) {
                 tracing::warn!(%group, %error, "cannot delete a removed group's snapshot");
             }
@@ -192,9 +190,9 @@ fn discard_overtaken_download(store: &SnapshotStore, group: GroupId, reached: In
     }
 }
 
-/// Sends from a blocking thread, unless the receiver has exited.
-fn send<T>(to: &mpsc::WeakSender<T>, message: T) {
-    if let Some(to) = to.upgrade() {
-        let _ = to.blocking_send(message);
+/// Sends `input`, unless the apply task has exited.
+async fn send_to_apply(apply: &mpsc::WeakSender<ApplyInput>, input: ApplyInput) {
+    if let Some(apply) = apply.upgrade() {
+        let _ = apply.send(input).await;
     }
 }

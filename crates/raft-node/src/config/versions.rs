@@ -6,9 +6,10 @@
 //! new feature becomes available once the last member is upgraded.
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use consensus::{GroupId, Membership, NodeId};
+use mutex::Mutex;
 
 use crate::error::ProposeError;
 use crate::membership::{MemberInfo, info_of};
@@ -70,18 +71,14 @@ impl Versions {
     /// Sets the lowest version, unless a membership change has set it already. The caller must read
     /// `membership` after [`follow`](Self::follow), so that no change is missed.
     pub(crate) fn initialize(&self, me: NodeId, membership: &Membership) {
-        self.lowest().get_or_insert_with(|| self.lowest_in(me, membership));
+        self.lowest.lock().get_or_insert_with(|| self.lowest_in(me, membership));
     }
 
     /// Recomputes the lowest version after a membership change of `group`.
     pub(crate) fn update(&self, me: NodeId, group: GroupId, membership: &Membership) {
         if self.group.get() == Some(&group) {
-            *self.lowest() = Some(self.lowest_in(me, membership));
+            *self.lowest.lock() = Some(self.lowest_in(me, membership));
         }
-    }
-
-    fn lowest(&self) -> MutexGuard<'_, Option<MemberVersion>> {
-        self.lowest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Members that have not joined yet are ignored.
@@ -107,7 +104,7 @@ impl Versions {
         if needed == 0 {
             return Ok(());
         }
-        match *self.lowest() {
+        match *self.lowest.lock() {
             Some(MemberVersion { version, member }) if version < needed => {
                 Err(ProposeError::Outdated { member })
             }

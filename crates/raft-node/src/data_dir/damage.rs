@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use consensus::{GroupId, Index, Membership};
 use erased::boxed;
-use storage::{FileSystem as _, RealFileSystem};
+use storage::internal::{exists, file_system};
 
 use super::files::io_error;
 use super::monitor::blocking;
@@ -47,14 +47,14 @@ impl Damage {
         let fault = lost.clone().or(main.and_then(|state| state.faulty));
         let damage = Self {
             cause: fault.map(|fault| format!("the write-ahead log is corrupt in {WAL}/{fault}")),
-            is_accepted: dir.path.join(ACCEPT_DATA_LOSS).exists(),
+            is_accepted: exists(&dir.path.join(ACCEPT_DATA_LOSS)),
             ..Self::default()
         };
         if lost.is_none() && !damage.is_accepted {
             return Ok(damage);
         }
         let groups = groups.clone();
-        let scan = erased::spawn_blocking(move || damage.scan(&groups));
+        let scan = runtime::spawn_blocking("scan_damage", move || damage.scan(&groups));
         scan.await.unwrap_or(Err(StartError::Stopped))
     }
 
@@ -100,10 +100,10 @@ impl DataDirGuard {
         let clear = move || {
             wal.clear_lost_writes().map_err(io_error("write to", &dir.join(WAL)))?;
             let consent = dir.join(ACCEPT_DATA_LOSS);
-            if consent.exists() {
+            if exists(&consent) {
                 tracing::warn!("data loss accepted; continuing from the longest intact logs");
-                std::fs::remove_file(&consent).map_err(io_error("remove", &consent))?;
-                RealFileSystem.sync_dir(&dir).map_err(io_error("sync", &dir))?;
+                file_system().remove(&consent).map_err(io_error("remove", &consent))?;
+                file_system().sync_dir(&dir).map_err(io_error("sync", &dir))?;
             }
             Ok(())
         };

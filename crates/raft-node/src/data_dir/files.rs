@@ -8,7 +8,7 @@ use std::path::Path;
 
 use consensus::{Membership, NodeId};
 use serde::{Deserialize, Serialize};
-use storage::{FileSystem as _, RealFileSystem};
+use storage::internal::{file_system, read_file, replace_file, replace_file_unsynced};
 
 use super::DirectoryError;
 use crate::identity::Identity;
@@ -58,7 +58,7 @@ struct WatermarkList {
 impl MembershipRecord {
     pub(super) fn load(dir: &Path) -> Result<Option<Self>, DirectoryError> {
         let path = dir.join(MEMBERSHIP);
-        let bytes = match std::fs::read(&path) {
+        let bytes = match read_file(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(io_error("read", &path))?,
         };
@@ -70,7 +70,7 @@ impl MembershipRecord {
 
     /// True if the file has the format of a newer release.
     pub(super) fn is_newer(dir: &Path) -> bool {
-        let bytes = std::fs::read(dir.join(MEMBERSHIP)).unwrap_or_default();
+        let bytes = read_file(&dir.join(MEMBERSHIP)).unwrap_or_default();
         let file: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
         file["version"].as_u64() > Some(VERSION.into())
     }
@@ -90,7 +90,7 @@ impl MembershipRecord {
     /// Replaces the file atomically and durably.
     pub(super) fn store(&self, dir: &Path) -> Result<(), DirectoryError> {
         let path = dir.join(MEMBERSHIP);
-        RealFileSystem.replace_file(&path, &encode(self)).map_err(io_error("write", &path))
+        replace_file(&path, &encode(self)).map_err(io_error("write", &path))
     }
 
     /// Records `membership` as the current one, unless it is empty because the log is.
@@ -117,7 +117,7 @@ impl MembershipRecord {
 
 /// Reads the peers' watermarks. A file that a power loss has corrupted counts as empty.
 pub(super) fn load_watermarks(dir: &Path) -> BTreeMap<NodeId, Watermark> {
-    let bytes = std::fs::read(dir.join(WATERMARKS)).unwrap_or_default();
+    let bytes = read_file(&dir.join(WATERMARKS)).unwrap_or_default();
     match serde_json::from_slice::<Versioned<WatermarkList>>(&bytes) {
         Ok(Versioned { version: VERSION, contents }) => contents.peers.into_iter().collect(),
         _ => BTreeMap::new(),
@@ -131,14 +131,12 @@ pub(super) fn store_watermarks(
     peers: &BTreeMap<NodeId, Watermark>,
 ) -> Result<(), DirectoryError> {
     let path = dir.join(WATERMARKS);
-    let temporary = path.with_extension("new");
     let list = WatermarkList { peers: peers.clone().into_iter().collect() };
-    let written = std::fs::write(&temporary, encode(&list));
-    written.and_then(|()| std::fs::rename(&temporary, &path)).map_err(io_error("write", &path))
+    replace_file_unsynced(&path, &encode(&list)).map_err(io_error("write", &path))
 }
 
 pub(super) fn create_dir(dir: &Path) -> Result<(), DirectoryError> {
-    RealFileSystem.create_dir_all(dir).map_err(io_error("create", dir))
+    file_system().create_dir_all(dir).map_err(io_error("create", dir))
 }
 
 pub(super) fn io_error(

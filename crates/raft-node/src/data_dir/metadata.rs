@@ -1,6 +1,7 @@
 //! Loads the small files of a data directory. On a member of a cluster, they back each other up.
 
 use storage::data_dir::{DataDirError, Manifest};
+use storage::internal::read_file;
 
 use super::files::MembershipRecord;
 use super::preflight::NODE_ID;
@@ -41,7 +42,7 @@ impl DataDir {
     /// Returns the recorded identity if the node ID file is missing or has another content.
     fn find_lost_identity(&self) -> Option<Identity> {
         let recorded = self.record.as_ref()?.identity_of(&self.name)?;
-        let stored = std::fs::read(self.path.join(NODE_ID)).unwrap_or_default();
+        let stored = read_file(&self.path.join(NODE_ID)).unwrap_or_default();
         let is_intact =
             identity::parse(&stored).is_some_and(|identity| identity.node == recorded.node);
         (!is_intact).then_some(recorded)

@@ -28,9 +28,10 @@ mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use consensus::{GroupId, NodeId};
+use mutex::{Mutex, MutexGuard};
 use storage::data_dir::Manifest;
 
 use crate::config::cluster::Cluster;
@@ -200,7 +201,7 @@ impl DataDirGuard {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock()
     }
 
     fn update(&self, change: impl FnOnce(&mut State)) {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use consensus::{Index, Membership, NodeId, Status};
-use erased::{SpawnErased as _, boxed};
+use erased::boxed;
+use runtime::Spawn as _;
 use storage::data_dir::Manifest;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -73,7 +74,7 @@ impl DataDirGuard {
         monitor.refresh().await;
         monitor.store().await;
         let (failed, failure) = oneshot::channel();
-        tasks.spawn_erased(async move {
+        tasks.spawn_essential("data_dir_monitor", async move {
             loop {
                 let check = async {
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -247,5 +248,5 @@ fn derive_cluster_id(membership: &Membership) -> String {
 pub(super) async fn blocking(
     write: impl FnOnce() -> Result<(), DirectoryError> + Send + 'static,
 ) -> Result<(), DirectoryError> {
-    erased::spawn_blocking(write).await.unwrap_or(Err(StartError::Stopped.into()))
+    runtime::spawn_blocking("write_records", write).await.unwrap_or(Err(StartError::Stopped.into()))
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use storage::WalFiles;
 use storage::data_dir::DataDirError;
+use storage::internal::{exists, file_system};
 
 use super::files::io_error;
 use super::{DataDir, DirectoryError};
@@ -28,7 +29,7 @@ impl DataDir {
             None if !wal.has_segments => self.check_other_services()?,
             None => {}
         }
-        let has_node_id = self.lost_identity.is_some() || self.path.join(NODE_ID).exists();
+        let has_node_id = self.lost_identity.is_some() || exists(&self.path.join(NODE_ID));
         if let Some(segment) = wal.missing_newest {
             // The log records the loss when it opens, and the peers repair it.
             if self.has_peers() && has_node_id {
@@ -61,9 +62,9 @@ impl DataDir {
     /// Recognizes the files of services that have no Raft log, in a directory without a manifest.
     fn check_other_services(&self) -> Result<(), DirectoryError> {
         let has_log = WalFiles::inspect(&self.path.join("log")).is_ok_and(|log| log.has_segments);
-        let recorded = if has_log || self.path.join("state/CURRENT").exists() {
+        let recorded = if has_log || exists(&self.path.join("state/CURRENT")) {
             "replica"
-        } else if self.path.join("quartet-routes.json").exists() {
+        } else if exists(&self.path.join("quartet-routes.json")) {
             "gateway"
         } else {
             return Ok(());
@@ -106,5 +107,5 @@ impl DataDir {
 
 /// Ignores subdirectories, such as `lost+found` on a volume of its own.
 pub(super) fn has_files(dir: &Path) -> bool {
-    dir.read_dir().is_ok_and(|entries| entries.flatten().any(|entry| entry.path().is_file()))
+    file_system().list(dir).is_ok_and(|names| !names.is_empty())
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use consensus::{GroupId, HardState, Index, NodeId, Term, majority};
 use erased::boxed;
+use storage::internal::exists;
 use storage::{SubmitError, Write};
 
 use super::damage::{ACCEPT_DATA_LOSS, Damage};
@@ -182,7 +183,7 @@ impl DataDirGuard {
         let mut marks = survey.reports.values().filter_map(|report| report.watermark);
         if marks.any(|mark| mark.is_sole_voter && mark.is_ahead_of(&start))
             && wal.lost_writes().is_none()
-            && !self.path().join(ACCEPT_DATA_LOSS).exists()
+            && !exists(&self.path().join(ACCEPT_DATA_LOSS))
         {
             return Err(DirectoryError::OnlyReplicaRolledBack { dir: self.path() });
         }

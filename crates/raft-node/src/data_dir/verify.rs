@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use consensus::{Index, Membership, Restored};
 use erased::boxed;
 use storage::data_dir::DataDirError;
+use storage::internal::exists;
 
 use super::preflight::{SNAPSHOTS, WAL, has_files};
 use super::report::Survey;
@@ -58,7 +59,7 @@ impl DataDirGuard {
         let group = self.shared.dir.owner.group;
         let load =
             move || load::load(groups.wal(), groups.snapshots(), group, &Membership::default());
-        match erased::spawn_blocking(load).await.unwrap_or(Err(StartError::Stopped)) {
+        match runtime::spawn_blocking("load_log", load).await.unwrap_or(Err(StartError::Stopped)) {
             Ok(stored) => Ok(Some(stored.raft)),
             Err(error) if error.is_corruption() => Ok(None),
             Err(error) => Err(error.into()),
@@ -124,7 +125,7 @@ impl DataDirGuard {
             return Ok(());
         }
         if let Some(fault) = wal.group(dir.owner.group).and_then(|state| state.faulty)
-            && !dir.path.join(WAL).join(&fault.file).exists()
+            && !exists(&dir.path.join(WAL).join(&fault.file))
         {
             return Err(dir.missing(&format!("{WAL}/{}", fault.file)));
         }

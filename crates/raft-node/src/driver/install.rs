@@ -2,7 +2,7 @@
 //! retained entries.
 
 use consensus::{GroupId, Index, Ticket};
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -60,7 +60,7 @@ impl Driver {
         let job = BackfillJob { group, through: Index(next.0 - 1), term, missing, sources };
         let backfiller = self.backfiller.clone();
         let inbox = self.inputs.clone();
-        let task = self.tasks.spawn_erased(async move {
+        let task = self.tasks.spawn_essential("backfill", async move {
             if backfiller.run(job).await.is_some() {
                 send_to_driver(&inbox, Input::Backfilled { group, ticket }).await;
             }

@@ -115,6 +115,7 @@ pub(crate) struct Driver {
     /// dropped.
     inputs: mpsc::WeakSender<Input>,
     tasks: TaskTracker,
+    stop: CancellationToken,
     fetching: BTreeMap<GroupId, JoinHandle<()>>,
     backfiller: Backfiller,
     backfills: Backfills,
@@ -140,6 +141,7 @@ pub(crate) struct DriverParts {
     pub(crate) transport: Transport,
     pub(crate) apply: mpsc::Sender<ApplyInput>,
     pub(crate) tasks: TaskTracker,
+    pub(crate) stop: CancellationToken,
     pub(crate) adopt: Adopt,
     pub(crate) max_command_bytes: usize,
     pub(crate) snapshot_interval: Duration,
@@ -186,6 +188,7 @@ impl Driver {
             frames: BTreeMap::new(),
             inputs: parts.inputs,
             tasks: parts.tasks,
+            stop: parts.stop,
             fetching: BTreeMap::new(),
             backfiller,
             backfills: Backfills::default(),
@@ -200,7 +203,8 @@ impl Driver {
     }
 
     /// Runs until `stop`, or until the WAL fails. Pending proposals then fail with `Indeterminate`.
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self) {
+        let stop = self.stop.clone();
         let mut durable = self.disk.wal().durable();
         let apply = self.apply.clone();
         let mut inputs = Vec::with_capacity(BATCH_MAX);

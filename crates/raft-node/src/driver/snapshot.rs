@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use consensus::{GroupId, Index, NodeId, SnapshotMeta, Ticket};
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use storage::{Entry, ReadError, Write};
 use tokio::time::Duration;
 
@@ -72,8 +72,11 @@ impl Driver {
             !raft.membership().learners.is_empty() && !raft.is_loading_for_voter()
         });
         let throttle = is_for_learner.then(|| self.transport.send_throttle().clone());
-        self.tasks.spawn_erased(async move {
-            let read = erased::spawn_blocking(move || wal.read(group, from, max_bytes)).await;
+        self.tasks.spawn_until("load_entries", self.stop.clone(), async move {
+            let read = runtime::spawn_blocking("read_for_follower", move || {
+                wal.read(group, from, max_bytes)
+            })
+            .await;
             let read = match read {
                 Ok(Ok(read)) => read,
                 Ok(Err(error)) => {
@@ -109,7 +112,7 @@ impl Driver {
         let offer = Offer { group, from, snapshot, commit: raft.commit() };
         let transport = self.transport.clone();
         let inbox = self.inputs.clone();
-        let fetch = self.tasks.spawn_erased(async move {
+        let fetch = self.tasks.spawn_essential("fetch_snapshot", async move {
             match download(&transport, offer).await {
                 Ok((snapshot, body)) => {
                     send_to_driver(&inbox, Input::Fetched { group, snapshot, body }).await;

@@ -2,13 +2,12 @@
 
 use std::io::{self, Write as IoWrite};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{Entry, EntryKind, GroupId, HardState, Index, Membership, NodeId, Term};
 use storage::snapshot::SnapshotStore;
-use storage::{IoToken, RealFileSystem, SubmitError, Wal, Write};
+use storage::{IoToken, SubmitError, Wal, Write};
 
 use crate::from_backup::ImportError;
 use crate::identity;
@@ -36,7 +35,7 @@ impl Importer {
     ///
     /// Fails if the directory is in use or cannot be written.
     pub fn open(data_dir: &Path, term: Term) -> Result<Self, ImportError> {
-        let file_system = Arc::new(RealFileSystem);
+        let file_system = storage::internal::file_system();
         let config = storage::Config { cache_bytes: 0, ..storage::Config::default() };
         let (wal, _recovery) = Wal::open(file_system.clone(), &data_dir.join("wal"), config)?;
         let snapshots = SnapshotStore::open(file_system, &data_dir.join("snapshots"))?;

@@ -15,8 +15,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use consensus::{GroupId, HardState, Index, Membership, Term};
 use serde::{Deserialize, Serialize};
+use storage::internal::{file_system, replace_file};
 use storage::snapshot::{Snapshot, SnapshotStore};
-use storage::{FileSystem, RealFileSystem, Wal, Write};
+use storage::{Wal, Write};
 
 use crate::error::OpenError;
 use crate::snapshots::SnapshotFile;
@@ -90,7 +91,7 @@ pub async fn restore_standalone(
     group: GroupId,
     snapshot: Bytes,
 ) -> Result<(), ImportError> {
-    let file_system = Arc::new(RealFileSystem);
+    let file_system = file_system();
     let (wal, _recovery) =
         Wal::open(file_system.clone(), &data_dir.join("wal"), storage::Config::default())?;
     let snapshots = SnapshotStore::open(file_system, &data_dir.join("snapshots"))?;
@@ -116,15 +117,15 @@ pub fn stage_restore(
     let (index, term) = FIRST;
     let path = dir.join(MANIFEST);
     let failed = |source| ImportError::Founders { path: path.clone(), source };
-    RealFileSystem.create_dir_all(data_dir).map_err(failed)?;
+    file_system().create_dir_all(data_dir).map_err(failed)?;
     identity::load_or_generate(data_dir)?;
     let digest = format!("{:08x}-{}", crc32c::crc32c(&snapshot), snapshot.len());
-    let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir)?;
+    let store = SnapshotStore::open(file_system(), &dir)?;
     store.save(group, &Snapshot { index, term, bytes: snapshot })?;
     let staged = StagedRestore { name, founders: initial_peers, digest };
     let bytes = serde_json::to_vec(&staged).expect("serializing the initial members cannot fail");
-    RealFileSystem.replace_file(&path, &bytes).map_err(failed)?;
-    RealFileSystem.sync_dir(data_dir).map_err(failed)
+    replace_file(&path, &bytes).map_err(failed)?;
+    file_system().sync_dir(data_dir).map_err(failed)
 }
 
 /// Reads back the snapshot that [`restore_standalone`] or [`stage_restore`] wrote, before the
@@ -136,7 +137,7 @@ pub fn stage_restore(
 pub fn read_restored(data_dir: &Path, group: GroupId) -> Result<Option<Bytes>, ImportError> {
     let is_staged = StagedRestore::of(data_dir)?.is_some();
     let dir = data_dir.join(if is_staged { STAGING_DIR } else { "snapshots" });
-    let snapshot = SnapshotStore::open(Arc::new(RealFileSystem), &dir)?.load(group)?;
+    let snapshot = SnapshotStore::open(file_system(), &dir)?.load(group)?;
     let bytes = snapshot.map(|snapshot| snapshot.bytes);
     Ok(if is_staged { bytes } else { bytes.and_then(SnapshotFile::without_header) })
 }
@@ -152,7 +153,7 @@ impl StagedRestore {
         let path = data_dir.join(STAGING_DIR).join(MANIFEST);
         let failed = |source| ImportError::Founders { path: path.clone(), source };
         let read = || {
-            let file = RealFileSystem.open(&path)?;
+            let file = file_system().open(&path)?;
             let mut bytes = vec![0; usize::try_from(file.size()?).unwrap_or(0).min(MANIFEST_MAX)];
             file.read_at(&mut bytes, 0)?;
             Ok(serde_json::from_slice(&bytes)?)

@@ -95,9 +95,11 @@ impl<M: StateMachine> Group<M> {
     ) -> Result<Vec<Entry>, ReadError> {
         let shared = self.shared.clone();
         let group = self.id;
-        erased::spawn_blocking(move || shared.read_applied(group, after, max_bytes))
-            .await
-            .expect("the read task neither panics nor outlives the runtime")
+        runtime::spawn_blocking("read_for_archive", move || {
+            shared.read_applied(group, after, max_bytes)
+        })
+        .await
+        .expect("the read task neither panics nor outlives the runtime")
     }
 
     /// Like [`local`](Self::local), and also passes the index of the last applied entry.

@@ -516,7 +516,7 @@ impl<M: StateMachine> Group<M> {
         let wal = self.shared.wal.clone();
         let group = self.id;
         let read = move || wal.read_ranges(group, &ranges, usize::MAX);
-        let mut entries = erased::spawn_blocking(read)
+        let mut entries = runtime::spawn_blocking("read_log", read)
             .await
             .expect("the read task neither panics nor outlives the runtime")?;
         entries.retain(|entry| entry.kind == EntryKind::Command);
@@ -551,7 +551,7 @@ impl<M: StateMachine> Group<M> {
         }
         let wal = self.shared.wal.clone();
         let group = self.id;
-        erased::spawn_blocking(move || wal.read(group, from, max_bytes))
+        runtime::spawn_blocking("read_log", move || wal.read(group, from, max_bytes))
             .await
             .expect("the read task neither panics nor outlives the runtime")
     }

@@ -1,12 +1,10 @@
 //! Initializes a new group from a snapshot instead of an empty state.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use consensus::{GroupId, Membership};
 use erased::boxed;
+use storage::internal::file_system;
 use storage::snapshot::SnapshotStore;
-use storage::{FileSystem as _, RealFileSystem};
 
 use super::Groups;
 use crate::from_backup::{
@@ -51,7 +49,7 @@ impl Groups {
         prepare: PrepareSnapshot,
     ) -> Result<(), ImportError> {
         let dir = self.data_dir().join(STAGING_DIR);
-        let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir)?;
+        let store = SnapshotStore::open(file_system(), &dir)?;
         if !self.has(group)
             && let Some(snapshot) = store.load(group)?
         {
@@ -59,7 +57,7 @@ impl Groups {
             self.initialize(group, members, snapshot).await?;
         }
         let path = dir.join(MANIFEST);
-        let remove = RealFileSystem.remove(&path).and_then(|()| RealFileSystem.sync_dir(&dir));
+        let remove = file_system().remove(&path).and_then(|()| file_system().sync_dir(&dir));
         remove.map_err(|source| ImportError::Founders { path, source })?;
         Ok(store.remove(group)?)
     }

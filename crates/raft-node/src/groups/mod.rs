@@ -21,14 +21,16 @@ mod replay;
 mod start;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwapOption;
 use consensus::{GroupId, Index, Multi, MultiConfig, NodeId};
+use mutex::MutexGuard;
 use resilience::copy_progress::CopyTracker;
+use runtime::Spawn as _;
 use storage::snapshot::SnapshotStore;
-use storage::{RealFileSystem, Recovery, Wal};
+use storage::{Recovery, Wal};
 use telemetry::metrics::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant};
@@ -112,7 +114,7 @@ struct Shared {
 
 impl Shared {
     fn applied_indexes(&self) -> MutexGuard<'_, BTreeMap<GroupId, watch::Receiver<Index>>> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        self.applied.lock()
     }
 }
 
@@ -140,7 +142,7 @@ struct DataDir {
 
 impl DataDir {
     fn open(config: &Config, open_wal: OpenWal) -> Result<Self, OpenError> {
-        let file_system = Arc::new(RealFileSystem);
+        let file_system = storage::internal::file_system();
         let dir = |name: &str| config.data_dir.join(name);
         let (wal, recovery) = open_wal(file_system.clone(), &dir("wal"), config.wal.clone())?;
         let Identity { node, joined } = identity::load_or_generate(&config.data_dir)?;
@@ -189,6 +191,7 @@ impl Groups {
             transport: transport.clone(),
             apply: apply_sender.clone(),
             tasks: tasks.clone(),
+            stop: stop.clone(),
             adopt: config.adopt.clone(),
             max_command_bytes: config.max_command_bytes,
             snapshot_interval: config.snapshot_interval,
@@ -200,13 +203,12 @@ impl Groups {
         let alarm = PanicAlarm::new();
         let to_apply = apply_sender.downgrade();
         let to_driver = driver_sender.downgrade();
-        let snapshotter =
-            Snapshotter::new(snapshots.clone(), to_apply, to_driver, tasks.clone(), alarm.clone());
+        let snapshotter = Snapshotter::new(snapshots.clone(), to_apply, to_driver, alarm.clone());
         let latency = raft_metrics.proposal_seconds;
         let apply =
             ApplyTask::new(&config, wal.clone(), pins.clone(), apply_inbox, snapshotter, latency);
-        tasks.spawn(alarm.clone().watch("driver", driver.run(stop.clone())));
-        tasks.spawn(alarm.clone().watch("apply", apply.run(stop)));
+        tasks.spawn_essential("raft_driver", alarm.arm("driver").watch(driver.run()));
+        tasks.spawn_essential("raft_apply", alarm.arm("apply").watch(apply.run(stop)));
         let shared = Shared {
             node,
             joined,

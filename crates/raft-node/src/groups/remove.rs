@@ -69,7 +69,8 @@ impl Groups {
 
     pub(crate) async fn delete_snapshot(&self, group: GroupId) -> Result<(), RemoveError> {
         let snapshots = self.shared.snapshots.clone();
-        let removed = erased::spawn_blocking(move || snapshots.remove(group)).await;
+        let removed =
+            runtime::spawn_blocking("remove_snapshot", move || snapshots.remove(group)).await;
         Ok(removed.map_err(|_| RemoveError::Stopped)??)
     }
 }

@@ -77,7 +77,8 @@ impl Groups {
     async fn repair_segment(&self, fault: &Fault, is_retry: bool) -> io::Result<bool> {
         let wal = self.wal().clone();
         let segment = fault.clone();
-        let unreadable = erased::spawn_blocking(move || wal.unreadable(&segment)).await??;
+        let unreadable =
+            runtime::spawn_blocking("find_unreadable", move || wal.unreadable(&segment)).await??;
         // The first attempt moves the unaffected groups out of the segment.
         let mut can_progress = !is_retry || unreadable.is_empty();
         let mut found = Vec::new();

@@ -95,7 +95,7 @@ impl Groups {
         let is_first_leader = first.map(|first| first == self.node());
         let wal = self.shared.wal.clone();
         let store = self.shared.snapshots.clone();
-        let loaded = erased::spawn_blocking(move || {
+        let loaded = runtime::spawn_blocking("load_group", move || {
             let LoadedGroup { raft, machine: state, mut durable, trusted } =
                 load::load(&wal, &store, group, &membership)?;
             if let Some(state) = state {

@@ -68,7 +68,9 @@ async fn complete_unfinished(
         })
         .ok()?;
     let data = body.data();
-    let decoded = erased::spawn_blocking(move || SnapshotFile::decode(data)).await.ok()?;
+    let decoded = runtime::spawn_blocking("decode_snapshot", move || SnapshotFile::decode(data))
+        .await
+        .ok()?;
     let membership = decoded
         .inspect_err(|error| tracing::warn!(%group, %error, "cannot read a fetched snapshot"))
         .ok()?

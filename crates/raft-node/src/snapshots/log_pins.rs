@@ -8,9 +8,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use consensus::{GroupId, Index};
+use mutex::Mutex;
 use storage::Wal;
 use tokio::time::{Duration, Instant};
 
@@ -78,7 +79,7 @@ impl LogPins {
     /// Creates or replaces a pin, and returns the time for which it has existed without interruption.
     pub(crate) fn renew(&self, holder: u64, pin: LogPin) -> Duration {
         let now = Instant::now();
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let continued =
             state.holders.get(&holder).filter(|existing| existing.pin.has_groups_of(&pin));
         let created = continued.map_or(now, |existing| existing.created);
@@ -90,12 +91,12 @@ impl LogPins {
     }
 
     pub(crate) fn clear(&self) {
-        self.lock().holders.clear();
+        self.0.lock().holders.clear();
     }
 
     /// Returns the lowest position at which a holder has pinned `group`.
     pub(crate) fn position(&self, group: GroupId) -> Option<Index> {
-        self.lock().position(group)
+        self.0.lock().position(group)
     }
 
     /// Adds the pinned entries to those that a compaction up to `through` keeps.
@@ -112,14 +113,14 @@ impl LogPins {
         let unpinned_bytes = wal.compactable_bytes(group, through, &keep);
         let keep = with_tail(keep, position.max(Index(1))..=through);
         let bytes = unpinned_bytes.saturating_sub(wal.compactable_bytes(group, through, &keep));
-        self.lock().delayed.insert(group, DelayedCompaction { through, bytes });
+        self.0.lock().delayed.insert(group, DelayedCompaction { through, bytes });
         keep
     }
 
     /// Drops the pins that have expired or take too much space. `free_bytes` is 0 on a full disk. Returns
     /// true if it has dropped any.
     pub(crate) fn enforce_limits(&self, free_bytes: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let before = state.holders.len();
         let newest = state.holders.values().map(|holder| holder.renewed).max();
         state.holders.retain(|_, holder| {
@@ -138,10 +139,6 @@ impl LogPins {
             );
             state.evict_stalest();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -192,7 +189,7 @@ mod tests {
     }
 
     fn delay_compaction(pins: &LogPins, through: u64, bytes: u64) {
-        pins.lock().delayed.insert(GROUP, DelayedCompaction { through: Index(through), bytes });
+        pins.0.lock().delayed.insert(GROUP, DelayedCompaction { through: Index(through), bytes });
     }
 
     #[test]

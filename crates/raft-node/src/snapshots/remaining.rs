@@ -10,9 +10,9 @@
 
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use consensus::{GroupId, Index, NodeId, Term};
+use mutex::Mutex;
 use resilience::copy_progress::CopyHandle;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Duration;
@@ -68,7 +68,7 @@ impl<'a> RemainingBytes<'a> {
 
     /// Records a chunk of at least one entry, after which the ranges `missing` remain.
     pub(super) fn advance(&self, missing: &[RangeInclusive<Index>], entries: u64, bytes: u64) {
-        let mut tally = self.tally();
+        let mut tally = self.tally.lock();
         tally.position = position(missing, self.through);
         tally.missing_entries = tally.missing_entries.saturating_sub(entries);
         tally.received_entries += entries;
@@ -105,8 +105,8 @@ impl<'a> RemainingBytes<'a> {
 
     async fn query(&self) {
         let Some(source) = self.sources.borrow().first().copied() else { return };
-        let position = self.tally().position;
-        let received_before = self.tally().received_bytes;
+        let position = self.tally.lock().position;
+        let received_before = self.tally.lock().received_bytes;
         let request = EntriesRequest {
             through_term: Some(self.term),
             measure_after: Some(position),
@@ -117,15 +117,11 @@ impl<'a> RemainingBytes<'a> {
         let is_urgent = response.as_ref().is_some_and(|response| response.is_urgent);
         self.is_urgent_at_source.send_replace(is_urgent);
         if let Some(bytes) = response.and_then(|response| response.bytes_after) {
-            let mut tally = self.tally();
+            let mut tally = self.tally.lock();
             tally.is_measured = true;
             let received_since = tally.received_bytes - received_before;
             self.copy.set_bytes_left(bytes.saturating_sub(received_since));
         }
-    }
-
-    fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

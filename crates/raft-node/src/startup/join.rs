@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use client::TlsConfig;
 use consensus::GroupId;
-use storage::{FileSystem as _, RealFileSystem};
+use storage::internal::file_system;
 use tokio::time::Duration;
 use tokio_util::task::TaskTracker;
 
@@ -116,10 +116,10 @@ pub async fn join(
 fn prepare(config: &JoinConfig) -> Result<Option<Identity>, JoinError> {
     let dir = &config.data_dir;
     let failed = |source| JoinError::Directory { dir: dir.clone(), source };
-    RealFileSystem.create_dir_all(dir).map_err(failed)?;
+    file_system().create_dir_all(dir).map_err(failed)?;
     let identity = identity::load_or_generate(dir)?;
     // An initial member never joined, but it has a log.
-    let has_log = match RealFileSystem.list(&dir.join("wal")) {
+    let has_log = match file_system().list(&dir.join("wal")) {
         Ok(names) => !names.is_empty(),
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         Err(error) => return Err(failed(error)),

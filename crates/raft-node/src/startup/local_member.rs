@@ -1,6 +1,6 @@
 //! The startup sequence that the Raft-based services share.
 
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use storage::Wal;
 use tokio::sync::oneshot;
 
@@ -104,7 +104,7 @@ impl LocalMember {
     ) -> oneshot::Receiver<Removed> {
         let Host { tasks, stop, .. } = &self.host;
         let monitor = self.startup.monitor_addresses(&self.groups, report_addresses);
-        tasks.spawn_until(stop.clone(), monitor);
+        tasks.spawn_until("address_monitor", stop.clone(), monitor);
         self.startup.maintain_membership(&self.groups, tasks, stop.clone())
     }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use client::TlsConfig;
 use consensus::{GroupId, Membership};
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -297,12 +297,11 @@ impl Startup {
         let (notify, removed) = oneshot::channel();
         let maintenance =
             groups.members(self.group).maintain(self.own.clone(), self.other_peer_urls());
-        tasks.spawn_erased(async move {
-            if let Some(removed) = stop.run_until_cancelled(maintenance).await {
-                tracing::error!(%removed, "stopping: this node is not a cluster member");
-                // The process may be stopping already.
-                let _ = notify.send(removed);
-            }
+        tasks.spawn_until("membership_maintenance", stop, async move {
+            let removed = maintenance.await;
+            tracing::error!(%removed, "stopping: this node is not a cluster member");
+            // The process may be stopping already.
+            let _ = notify.send(removed);
         });
         removed
     }

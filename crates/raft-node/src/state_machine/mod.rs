@@ -122,6 +122,9 @@ impl<M: StateMachine> AnyMachine for Mutex<M> {
 }
 
 /// Locks a state machine. A poisoned lock panics the apply task, which ends the process.
+///
+/// The lock is the standard library's, because a panic can leave a command half applied, and no query
+/// or snapshot may see that state.
 pub(crate) fn lock_machine<M>(machine: &Mutex<M>) -> MutexGuard<'_, M> {
     machine.lock().expect("the state machine is not used after a panic")
 }

@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api::problem::Code;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -26,6 +26,7 @@ use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming as IncomingBody};
+use mutex::Mutex;
 
 use storage::{Entry, Wal};
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -86,7 +87,7 @@ pub(super) fn is_path(path: &str) -> bool {
 
 impl Source {
     pub(super) fn has_applied(&self, group: GroupId, through: Index) -> bool {
-        let all = self.applied.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.applied.lock();
         all.get(&group).is_some_and(|applied| through <= *applied.borrow())
     }
 }
@@ -204,7 +205,7 @@ impl Transfer {
         let wal = self.source.wal.clone();
         let group = self.required.group;
         let was_applied = self.required.is_applied(&self.source);
-        let read = erased::spawn_blocking(move || {
+        let read = runtime::spawn_blocking("read_for_peer", move || {
             let read = wal.try_read_ranges(group, &ranges, CHUNK_BYTES);
             (ranges, read)
         });

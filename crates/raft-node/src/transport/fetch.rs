@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use consensus::{GroupId, Index, NodeId, Term};
-use erased::SpawnErased as _;
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming as IncomingBody;
@@ -121,7 +120,7 @@ impl Transport {
         &self,
         work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
     ) -> Result<T, FetchError> {
-        let outcome = self.shared.tasks.spawn_blocking_erased(work).await;
+        let outcome = runtime::spawn_blocking("store_download", work).await;
         Ok(outcome.map_err(|_stopping| FetchError::Stopped)??)
     }
 }

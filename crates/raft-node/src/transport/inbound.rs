@@ -8,11 +8,11 @@ use std::time::Duration;
 use api::problem::Code;
 use bytes::Bytes;
 use consensus::NodeId;
-use erased::SpawnErased as _;
 use futures_util::stream;
 use http::Response;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use runtime::Spawn as _;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -79,7 +79,8 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
     tracing::info!(peer = %hello.from, epoch = hello.epoch, "peer connected");
     let Hello { from, url, epoch, .. } = hello;
     let inbound = InboundStream { shared: shared.clone(), from, epoch, url, number, superseded };
-    shared.tasks.spawn_erased(async move {
+    // If this task is lost, the peer reconnects, and its new stream supersedes this one.
+    shared.tasks.spawn_for_request("peer_stream", async move {
         let error = inbound.run(frames).await;
         // The peer may have closed the response already.
         let _ = close_reason.send(error.to_string());

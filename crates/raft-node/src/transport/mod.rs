@@ -41,12 +41,13 @@ mod watermarks;
 mod wire;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use consensus::{GroupId, NodeId};
-use erased::SpawnErased as _;
+use mutex::Mutex;
 use resilience::copy_progress::CopyTracker;
+use runtime::Spawn as _;
 use serde_json::Value;
 use storage::snapshot::SnapshotStore;
 use telemetry::metrics::Registry;
@@ -177,7 +178,7 @@ impl Transport {
     /// Replaces the set of peers, given by base URL such as `http://10.0.0.1:2380`. Connects to new
     /// peers, disconnects removed ones, and reconnects those whose URL has changed.
     pub(crate) fn set_peers(&self, urls: BTreeMap<NodeId, String>) {
-        let changing = self.changing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let changing = self.changing.lock();
         let old = self.shared.peers.load_full();
         let mut new = BTreeMap::new();
         let mut added = Vec::new();
@@ -207,7 +208,7 @@ impl Transport {
             peer.metrics.retire();
         }
         for peer in added {
-            self.shared.tasks.spawn_erased(connect::run(self.shared.clone(), peer));
+            self.shared.tasks.spawn_essential("peer_link", connect::run(self.shared.clone(), peer));
         }
         drop(changing);
     }

@@ -2,9 +2,10 @@
 //! after this node has replaced the file with a newer snapshot.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use consensus::{GroupId, Index};
+use mutex::Mutex;
 use storage::snapshot::SnapshotReader;
 use tokio::time::{Duration, Instant};
 
@@ -31,7 +32,7 @@ impl OpenSnapshots {
         if reader.body_len() < MIN_BYTES {
             return;
         }
-        let mut files = self.lock();
+        let mut files = self.0.lock();
         let file = OpenSnapshot { reader: reader.clone(), used_at: Instant::now() };
         let mut closed = files.insert((group, reader.index()), file);
         if files.len() > OPEN_MAX {
@@ -42,12 +43,12 @@ impl OpenSnapshots {
     }
 
     pub(super) fn get(&self, group: GroupId, index: Index) -> Option<Arc<SnapshotReader>> {
-        self.lock().get(&(group, index)).map(|file| file.reader.clone())
+        self.0.lock().get(&(group, index)).map(|file| file.reader.clone())
     }
 
     /// Closes the files that no transfer has used for [`RESUME_WINDOW`].
     pub(crate) fn expire(&self, now: Instant) {
-        let mut files = self.lock();
+        let mut files = self.0.lock();
         let expired = files.extract_if(.., |_, file| {
             if Arc::strong_count(&file.reader) > 1 {
                 file.used_at = now;
@@ -56,15 +57,11 @@ impl OpenSnapshots {
         });
         close(expired.map(|(_, file)| file).collect());
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(GroupId, Index), OpenSnapshot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Closing a replaced file frees its blocks, which can block on the disk.
 fn close(files: Vec<OpenSnapshot>) {
     if !files.is_empty() {
-        erased::spawn_blocking(move || drop(files));
+        runtime::spawn_blocking("close_snapshots", move || drop(files));
     }
 }

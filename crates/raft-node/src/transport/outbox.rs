@@ -8,9 +8,9 @@
 //! **Invariant:** messages leave in FIFO order.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use consensus::{GroupId, Heartbeat, Message};
+use mutex::Mutex;
 use tokio::sync::Notify;
 
 use super::frame::{self, Forward, ForwardReply, Mark, PeerFrame};
@@ -70,7 +70,7 @@ impl Outbox {
     /// Enqueues the contents of a frame without blocking.
     pub(super) fn put(&self, frame: PeerFrame) -> Rejected {
         let mut rejected = Rejected::default();
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         let max = if queues.is_connected { self.max_bytes } else { usize::MAX };
         if frame.heartbeat.is_some() {
             queues.heartbeat = frame.heartbeat;
@@ -134,12 +134,12 @@ impl Outbox {
     }
 
     fn is_current(&self, connection: u64) -> bool {
-        let queues = self.lock();
+        let queues = self.queues.lock();
         queues.is_connected && queues.connection == connection
     }
 
     fn try_take(&self, max_bytes: usize) -> Option<PeerFrame> {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         if queues.heartbeat.is_none() && queues.bytes == 0 {
             return None;
         }
@@ -170,7 +170,7 @@ impl Outbox {
 
     /// Marks the peer as connected and returns the new connection's number.
     pub(super) fn connect(&self) -> u64 {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         queues.is_connected = true;
         queues.connection += 1;
         queues.connection
@@ -179,7 +179,7 @@ impl Outbox {
     /// Marks the peer as disconnected and removes the queued forwards, which are better retried
     /// elsewhere. Returns whether it was connected, and the removed items.
     pub(super) fn disconnect(&self) -> (bool, Rejected) {
-        let mut queues = self.lock();
+        let mut queues = self.queues.lock();
         let was_connected = std::mem::replace(&mut queues.is_connected, false);
         let forwards = std::mem::take(&mut queues.forwards);
         queues.bytes -= forwards.iter().map(Forward::cost).sum::<usize>();
@@ -189,12 +189,7 @@ impl Outbox {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        self.lock().is_connected
-    }
-
-    /// The guard is never held across an `await`, and the state stays consistent after a panic.
-    fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock().is_connected
     }
 }
 
@@ -396,7 +391,7 @@ mod tests {
         assert!(was_connected);
         assert_eq!(lost.unsent, [2, 3]);
         assert!(!outbox.disconnect().0);
-        assert_eq!(outbox.lock().bytes, 0);
+        assert_eq!(outbox.queues.lock().bytes, 0);
     }
 
     #[test]

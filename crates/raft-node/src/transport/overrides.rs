@@ -1,10 +1,10 @@
 //! Exceptions to the stored peer addresses: fenced nodes, and members that were found elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
 
 use consensus::NodeId;
 use erased::InsertEach as _;
+use mutex::MutexGuard;
 use serde_json::Value;
 
 use super::Transport;
@@ -54,7 +54,7 @@ impl Overrides {
 
 impl Shared {
     pub(super) fn overrides(&self) -> MutexGuard<'_, Overrides> {
-        self.overrides.lock().unwrap_or_else(PoisonError::into_inner)
+        self.overrides.lock()
     }
 
     /// The body of `GET /peer/v1/identity`.
@@ -74,7 +74,7 @@ impl Transport {
     pub(crate) fn fence(&self, nodes: impl IntoIterator<Item = NodeId>) {
         let nodes: BTreeSet<NodeId> = nodes.into_iter().collect();
         self.shared.overrides().fenced.extend(&nodes);
-        let inbound = self.shared.inbound.lock().unwrap_or_else(PoisonError::into_inner);
+        let inbound = self.shared.inbound.lock();
         for stream in nodes.iter().filter_map(|node| inbound.get(node)) {
             stream.superseded.cancel();
         }
@@ -114,7 +114,7 @@ impl Transport {
 
     /// Dials `node` at `url` from now on. The caller has verified the node ID there.
     pub(crate) fn redirect(&self, node: NodeId, url: String) {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         if let Some(peer) = self.shared.peer(node) {
             self.shared.overrides().redirects.insert(node, url.clone());
             peer.url.send_replace(url);

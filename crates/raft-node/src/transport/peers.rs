@@ -1,10 +1,11 @@
 //! Shared transport state: the peers and their inbound streams.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use consensus::NodeId;
+use mutex::Mutex;
 use resilience::copy_progress::CopyTracker;
 use serde_json::Value;
 use storage::snapshot::SnapshotStore;
@@ -91,14 +92,14 @@ impl Shared {
 
     /// Returns true if `node` has an inbound stream, from which frames may still arrive.
     pub(super) fn has_inbound_stream(&self, node: NodeId) -> bool {
-        self.inbound.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&node)
+        self.inbound.lock().contains_key(&node)
     }
 
     /// Registers an inbound stream and cancels any older one from the same peer.
     pub(super) fn begin_inbound(&self, node: NodeId, number: u64) -> CancellationToken {
         let superseded = CancellationToken::new();
         let inbound = Inbound { number, superseded: superseded.clone() };
-        let mut all = self.inbound.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.inbound.lock();
         if let Some(older) = all.insert(node, inbound) {
             older.superseded.cancel();
         }
@@ -108,7 +109,7 @@ impl Shared {
     }
 
     pub(super) fn end_inbound(&self, node: NodeId, number: u64) {
-        let mut all = self.inbound.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.inbound.lock();
         if all.get(&node).is_some_and(|inbound| inbound.number == number) {
             all.remove(&node);
         }
@@ -118,7 +119,7 @@ impl Shared {
 
     /// Logs a rejected stream, unless the sender's previous rejection had the same reason.
     pub(super) fn report_mismatch(&self, from: NodeId, detail: &str) {
-        let mut logged = self.mismatches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.mismatches.lock();
         if logged.get(&from).is_some_and(|logged| logged == detail) {
             return;
         }

@@ -9,10 +9,11 @@
 //! Releases up to 0.2.0 neither send nor read the header, and always throttle their end.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use consensus::{GroupId, NodeId};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use mutex::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 
@@ -50,7 +51,7 @@ impl CopyPriorities {
 
     /// Returns the priority of the copy of `group` to `receiver`.
     pub(crate) fn watch(&self, group: GroupId, receiver: Option<NodeId>) -> Priority {
-        let mut copies = self.lock();
+        let mut copies = self.copies.lock();
         let state = copies.entry((group, receiver)).or_insert_with(|| PriorityState {
             is_urgent: watch::Sender::new(false),
             needed_since: None,
@@ -66,7 +67,7 @@ impl CopyPriorities {
         now: Instant,
         is_needed: impl Fn(GroupId, Option<NodeId>) -> bool,
     ) {
-        self.lock().retain(|&(group, receiver), state| {
+        self.copies.lock().retain(|&(group, receiver), state| {
             state.needed_since =
                 if is_needed(group, receiver) { state.needed_since.or(Some(now)) } else { None };
             let is_urgent = state.needed_since.is_some_and(|since| now >= since + self.min_wait);
@@ -78,10 +79,6 @@ impl CopyPriorities {
             }
             now < state.watched_at + RETENTION
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<CopyKey, PriorityState>> {
-        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -198,6 +195,6 @@ mod tests {
         priorities.refresh(start + MIN_WAIT, |_, _| true);
         assert!(priorities.watch(GROUP, None).is_urgent());
         priorities.refresh(start + RETENTION, |_, _| true);
-        assert!(priorities.lock().is_empty());
+        assert!(priorities.copies.lock().is_empty());
     }
 }

@@ -57,7 +57,9 @@ pub(super) async fn serve(
         // runs beside the transfer, so that a large file does not delay the response.
         let store = shared.snapshots.clone();
         let permit = Arc::clone(&permit);
-        erased::spawn_blocking(move || (store.scrub(group, &mut |_| true), permit));
+        let stop = shared.stop.clone();
+        let scrub = move || (store.scrub(group, &mut |_| !stop.is_cancelled()), permit);
+        runtime::spawn_blocking("scrub_snapshot", scrub);
     }
     let still_open = if is_resumed { shared.open_snapshots.get(group, index) } else { None };
     let reader = match still_open {
@@ -113,7 +115,8 @@ async fn open(
     source: Option<&Source>,
 ) -> Result<Arc<SnapshotReader>, Box<Response<PeerBody>>> {
     let store = shared.snapshots.clone();
-    let response = match erased::spawn_blocking(move || store.reader(group)).await {
+    let response = match runtime::spawn_blocking("open_snapshot", move || store.reader(group)).await
+    {
         Ok(Ok(Some(reader))) if reader.index() == index => {
             let reader = Arc::new(reader);
             shared.open_snapshots.insert(group, &reader);
@@ -209,7 +212,7 @@ impl Transfer {
         let len = usize::try_from(end - start).unwrap_or(usize::MAX).min(CHUNK_BYTES);
         self.pacer.pace(len).await?;
         let reader = self.reader.clone();
-        let read = erased::spawn_blocking(move || reader.read(start, len));
+        let read = runtime::spawn_blocking("read_snapshot", move || reader.read(start, len));
         let chunk = read.await?.map_err(log_read_error)?;
         if let Some(sent) = &self.sent {
             sent.add(chunk.len() as u64);

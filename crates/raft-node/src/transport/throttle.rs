@@ -1,8 +1,7 @@
 //! Bandwidth limit for replica catch-up, so that it does not starve foreground traffic of disk and
 //! network.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use mutex::Mutex;
 use resilience::bandwidth::BandwidthThrottle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -24,7 +23,7 @@ impl Throttle {
 
     /// Changes the rate. Transfers that are waiting are scheduled again at the new rate.
     pub(crate) fn set_rate(&self, bytes_per_second: u64) {
-        let mut schedule = self.schedule();
+        let mut schedule = self.schedule.lock();
         if *self.bytes_per_second.borrow() != bytes_per_second {
             *schedule = BandwidthThrottle::new(bytes_per_second);
             self.bytes_per_second.send_replace(bytes_per_second);
@@ -35,16 +34,12 @@ impl Throttle {
     pub(crate) async fn take(&self, bytes: usize) {
         let mut rate = self.bytes_per_second.subscribe();
         loop {
-            let slot = self.schedule().reserve(bytes, Instant::now().into_std());
+            let slot = self.schedule.lock().reserve(bytes, Instant::now().into_std());
             tokio::select! {
                 () = tokio::time::sleep_until(slot.start.into()) => return,
                 _ = rate.changed() => {}
             }
         }
-    }
-
-    fn schedule(&self) -> MutexGuard<'_, BandwidthThrottle> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

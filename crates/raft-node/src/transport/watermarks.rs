@@ -7,11 +7,12 @@
 //! increments its generation.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwapOption;
 use consensus::NodeId;
+use mutex::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use storage::DurableLsn;
 
@@ -82,16 +83,16 @@ impl Watermarks {
 
     /// The watermarks of all peers. The guard must not be held across an `await`.
     pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Watermark>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock()
     }
 
     /// Returns the conflicts since the last call.
     pub(crate) fn take_conflicts(&self) -> Vec<Conflict> {
-        std::mem::take(&mut self.conflicts.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.conflicts.lock())
     }
 
     pub(super) fn note_conflict(&self, conflict: Conflict) {
-        let mut conflicts = self.conflicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut conflicts = self.conflicts.lock();
         if conflicts.len() < CONFLICTS_MAX && !conflicts.contains(&conflict) {
             conflicts.push(conflict);
         }

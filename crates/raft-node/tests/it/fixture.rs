@@ -10,6 +10,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raft_node::{Config, Group, Groups, PeerService, StateMachine};
+use runtime::Spawn as _;
 use telemetry::metrics::Format;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -111,7 +112,8 @@ pub(crate) async fn make_leader<M: StateMachine>(groups: &[Group<M>], node: Node
     .await;
 }
 
-/// Serves peer requests until the returned token is cancelled.
+/// Serves peer requests until the returned token is cancelled. `tasks` also tracks the blocking reads of
+/// the requests, which keep the log open.
 pub(crate) fn serve(
     socket: TcpListener,
     service: PeerService,
@@ -120,7 +122,7 @@ pub(crate) fn serve(
     let stop = CancellationToken::new();
     let ended = stop.clone();
     let connections = tasks.clone();
-    tasks.spawn(stop.clone().run_until_cancelled_owned(async move {
+    tasks.spawn_until("listener", stop.clone(), async move {
         loop {
             let Ok((stream, _)) = socket.accept().await else { return };
             let service = service.clone();
@@ -131,8 +133,10 @@ pub(crate) fn serve(
             let mut server = http1::Builder::new();
             let served =
                 server.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), handler);
-            connections.spawn(ended.clone().run_until_cancelled_owned(served));
+            connections.spawn_for_request_until("connection", ended.clone(), async move {
+                let _closed = served.await;
+            });
         }
-    }));
+    });
     stop
 }

@@ -1,9 +1,10 @@
 //! A minimal state machine that records every command, to expose reordering, duplication and loss.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 
 use consensus::Index;
+use mutex::{Condvar, Mutex};
 use raft_node::{Encode, Entry, RestoreError, StateMachine};
 
 /// A command that makes `apply` panic.
@@ -43,20 +44,19 @@ impl Gate {
     }
 
     pub(crate) fn open(&self) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).is_open = true;
+        self.state.lock().is_open = true;
         self.opened.notify_all();
     }
 
     pub(crate) fn is_waited_for(&self) -> bool {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).is_waited_for
+        self.state.lock().is_waited_for
     }
 
     pub(crate) fn pass(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.is_waited_for = true;
         let is_closed = |state: &mut GateState| !state.is_open;
-        let passed = self.opened.wait_while(state, is_closed);
-        drop(passed.unwrap_or_else(PoisonError::into_inner));
+        drop(self.opened.wait_while(state, is_closed));
     }
 }
 

@@ -29,7 +29,6 @@ mod repair;
 mod versions;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use consensus::{GroupId, Index};
@@ -59,20 +58,8 @@ struct Host {
 }
 
 impl Host {
-    /// Waits for the directory's lock. A read of the previous node may still run on a blocking thread,
-    /// and keeps the log open until it ends.
-    #[expect(clippy::disallowed_methods, reason = "blocking threads do not follow Tokio's clock")]
     fn open(config: Config) -> Self {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let opened = Self::try_open(config.clone());
-            let is_locked =
-                matches!(opened, Err(OpenError::Wal(storage::OpenError::Locked { .. })));
-            if !is_locked || Instant::now() > deadline {
-                return opened.expect("the directory is free");
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        Self::try_open(config).expect("the directory is free")
     }
 
     fn try_open(config: Config) -> Result<Self, OpenError> {
@@ -91,7 +78,7 @@ impl Host {
         Ok(Self { groups, tasks, stop, metrics })
     }
 
-    /// Stops the node's tasks.
+    /// Stops the node, and waits for its tasks and its blocking work.
     async fn close(self) {
         self.stop.cancel();
         self.tasks.close();
@@ -206,7 +193,8 @@ async fn proposals_wait_while_apply_task_is_backlogged() {
     let gate = Gate::closed();
     let busy = group.clone();
     let closed = gate.clone();
-    let busy = host.tasks.spawn(async move { busy.local(move |_| closed.pass()).await });
+    let busy =
+        runtime::spawn("lock_machine", async move { busy.local(move |_| closed.pass()).await });
     until("the state machine is locked", async || gate.is_waited_for()).await;
     let mut visits: Vec<_> = (0..VISITS).map(|_| Box::pin(group.local(|_| ()))).collect();
     for visit in &mut visits {

@@ -6,6 +6,7 @@ mod survey;
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use storage::internal::file_system;
 use tokio::sync::Mutex;
 use tokio::time::Duration;
 
@@ -60,9 +61,9 @@ async fn can_sync(shared: &Shared) -> bool {
         let guard = shared.self_check.syncing.clone().lock_owned().await;
         let sync = move || {
             let _guard = guard;
-            std::fs::File::open(dir)?.sync_all()
+            file_system().sync_dir(&dir)
         };
-        erased::spawn_blocking(sync).await
+        runtime::spawn_blocking("probe_disk", sync).await
     };
     matches!(tokio::time::timeout(SYNC_TIMEOUT, sync).await, Ok(Ok(Ok(()))))
 }

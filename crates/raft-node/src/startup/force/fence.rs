@@ -11,7 +11,7 @@ use std::time::Duration;
 use consensus::{GroupId, NodeId, Status};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use storage::{FileSystem as _, RealFileSystem};
+use storage::internal::{read_file, replace_file};
 
 use super::ForceError;
 use crate::groups::Groups;
@@ -41,8 +41,11 @@ impl Fenced {
     /// Fails if `dir` is marked as fenced.
     pub(super) fn check(dir: &Path) -> Result<(), ForceError> {
         let path = dir.join(MARKER);
-        match std::fs::read_to_string(&path) {
-            Ok(name) => Err(Self { survivor: name.trim().to_owned(), dir: dir.to_owned() }.into()),
+        match read_file(&path) {
+            Ok(name) => {
+                let survivor = String::from_utf8_lossy(&name).trim().to_owned();
+                Err(Self { survivor, dir: dir.to_owned() }.into())
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             Err(source) => Err(ForceError::Record { path, source }),
         }
@@ -62,8 +65,7 @@ impl Startup {
                 tokio::time::sleep(POLL_INTERVAL).await;
             };
             let dir = groups.data_dir().to_owned();
-            if let Err(error) =
-                RealFileSystem.replace_file(&dir.join(MARKER), format!("{survivor}\n").as_bytes())
+            if let Err(error) = replace_file(&dir.join(MARKER), format!("{survivor}\n").as_bytes())
             {
                 tracing::warn!(%error, "cannot mark the data directory as fenced");
             }

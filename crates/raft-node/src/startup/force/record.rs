@@ -6,7 +6,7 @@ use std::path::Path;
 
 use consensus::{NodeId, Term};
 use serde::{Deserialize, Serialize};
-use storage::{FileSystem as _, RealFileSystem};
+use storage::internal::{read_file, replace_file};
 
 use super::ForceError;
 
@@ -35,7 +35,7 @@ impl Record {
     /// Reads the record of `dir`. A directory without one was never forced.
     pub(super) fn load(dir: &Path) -> Result<Self, ForceError> {
         let path = dir.join(FILE);
-        let record = match std::fs::read(&path) {
+        let record = match read_file(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let fenced = BTreeSet::new();
                 Ok(Self { version: VERSION, flag_consumed: false, fenced, intent: None })
@@ -55,8 +55,7 @@ impl Record {
 
     pub(super) fn store(&self, dir: &Path) -> Result<(), ForceError> {
         let bytes = serde_json::to_vec(self).expect("a record is always serializable");
-        RealFileSystem
-            .replace_file(&dir.join(FILE), &bytes)
+        replace_file(&dir.join(FILE), &bytes)
             .map_err(|source| ForceError::Record { path: dir.join(FILE), source })
     }
 }

@@ -25,7 +25,7 @@ impl StoredGroup {
     /// Reads the group. Writes nothing.
     pub(super) async fn load(groups: &Groups, id: GroupId) -> Result<Self, ForceError> {
         let groups = groups.clone();
-        let load = erased::spawn_blocking(move || {
+        let load = runtime::spawn_blocking("load_snapshot", move || {
             let disk = load::load(groups.wal(), groups.snapshots(), id, &Membership::default())?;
             Ok(Self { groups, id, disk })
         });
@@ -70,7 +70,7 @@ impl StoredGroup {
         let wal = self.groups.wal().clone();
         let group = self.id;
         let index = self.last_index().next();
-        let save = erased::spawn_blocking(move || {
+        let save = runtime::spawn_blocking("save_snapshot", move || {
             self.replay(&mut machine).map_err(ForceError::Unreadable)?;
             amend(&mut machine);
             let encode = machine.snapshot();

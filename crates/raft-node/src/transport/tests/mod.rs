@@ -17,6 +17,7 @@ use consensus::{Append, Entry, GroupId, Heartbeat, Index, Message, NodeId, Term}
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use runtime::Spawn as _;
 use storage::RealFileSystem;
 use storage::snapshot::SnapshotStore;
 use telemetry::metrics::Registry;
@@ -173,7 +174,7 @@ fn serve(socket: TcpListener, service: PeerService) -> Listener {
     let stop = CancellationToken::new();
     let ended = stop.clone();
     let tasks = TaskTracker::new();
-    tasks.clone().spawn(ended.clone().run_until_cancelled_owned(async move {
+    tasks.clone().spawn_until("listener", ended.clone(), async move {
         loop {
             let (stream, _peer) = socket.accept().await.unwrap();
             stream.set_nodelay(true).unwrap();
@@ -185,9 +186,11 @@ fn serve(socket: TcpListener, service: PeerService) -> Listener {
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .serve_connection(TokioIo::new(stream), handler);
-            tasks.spawn(ended.clone().run_until_cancelled_owned(connection));
+            tasks.spawn_for_request_until("connection", ended.clone(), async move {
+                let _closed = connection.await;
+            });
         }
-    }));
+    });
     Listener(stop)
 }
 

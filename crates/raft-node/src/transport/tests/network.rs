@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use runtime::Spawn as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -41,14 +42,14 @@ impl Proxy {
         let tasks = TaskTracker::new();
         let shared = state.clone();
         let ended = stop.clone();
-        tasks.clone().spawn(stop.clone().run_until_cancelled_owned(async move {
+        tasks.clone().spawn_until("proxy", stop.clone(), async move {
             loop {
                 let (near, _) = socket.accept().await.unwrap();
                 shared.connections.fetch_add(1, Ordering::Relaxed);
                 let relaying = relay(near, target, shared.clone());
-                tasks.spawn(ended.clone().run_until_cancelled_owned(relaying));
+                tasks.spawn_for_request_until("relay", ended.clone(), relaying);
             }
-        }));
+        });
         Self { address, state, stop }
     }
 
