@@ -86,6 +86,10 @@ impl Clock {
         if matches!(self.0, Source::Manual { .. }) {
             return None;
         }
+        if let Some(host) = runtime::simulation::host() {
+            let (boot, uptime) = host.uptime();
+            return Some(Uptime { boot_id: boot.to_string(), ms: uptime.as_millis() as u64 });
+        }
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
         let seconds = uptime.split(' ').next()?.parse().ok()?;

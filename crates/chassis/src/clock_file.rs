@@ -5,16 +5,16 @@
 //! deadline; it changes the [`Skew`] between the two. The file `clock` in the data directory lets
 //! the next process continue the same service time.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use storage::internal::read_file;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::{Clock, Uptime};
+use crate::in_place_file;
 
 const VERSION: u32 = 1;
 /// The file is overwritten in place, within one sector: that is atomic and works on a full disk.
@@ -137,7 +137,8 @@ impl ClockFile {
             let should_sync =
                 synced_skew.is_none_or(|synced_skew| synced_skew.abs_diff(skew) > TOLERANCE_MS);
             let file = self.clone();
-            let saved = erased::spawn_blocking(move || file.save(&reading, should_sync)).await;
+            let save = move || file.save(&reading, should_sync);
+            let saved = runtime::spawn_blocking("clock_file_write", save).await;
             let saved = saved.unwrap_or_else(|error| Err(error.into()));
             match &saved {
                 Ok(()) if should_sync => synced_skew = Some(skew),
@@ -171,7 +172,7 @@ impl ClockFile {
     }
 
     fn load(&self) -> io::Result<Reading> {
-        let reading: Reading = serde_json::from_slice(&fs::read(&self.path)?)?;
+        let reading: Reading = serde_json::from_slice(&read_file(&self.path)?)?;
         match reading.version {
             VERSION => Ok(reading),
             version => Err(io::Error::other(format!("unknown format version {version}"))),
@@ -182,10 +183,9 @@ impl ClockFile {
         let mut bytes = serde_json::to_vec(reading)?;
         bytes.resize(bytes.len().max(FILE_BYTES - 1), b' ');
         bytes.push(b'\n');
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&self.path)?;
-        file.write_all_at(&bytes, 0)?;
+        let file = in_place_file::overwrite(&self.path, &bytes)?;
         if should_sync {
-            file.sync_all()?;
+            file.sync_data()?;
         }
         Ok(())
     }
@@ -202,7 +202,7 @@ mod tests {
 
     fn resume(content: &str, wall_ms: u64) -> Option<u64> {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("clock"), content).unwrap();
+        std::fs::write(dir.path().join("clock"), content).unwrap();
         ClockFile::new(dir.path(), Clock::manual(wall_ms)).resume()
     }
 

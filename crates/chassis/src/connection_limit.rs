@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use client::descriptors::{self, Priority};
-use tokio::net::{TcpListener, TcpStream};
+use runtime::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::config::{LimitSettings, Listener, Purpose};
@@ -15,7 +15,8 @@ use crate::per_ip_limit::{IpPermit, PerIpLimit};
 /// Delay after `accept` fails for lack of file descriptors or memory, which is usually temporary.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The permits that all client listeners share, because they share the process's descriptors.
+/// The permits that all client listeners share, because they share the process's descriptors. A
+/// simulation sets no descriptor limit, so its nodes never wait for each other here.
 static CLIENTS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(descriptors::max_accepted().min(Semaphore::MAX_PERMITS)));
 
@@ -72,10 +73,19 @@ impl ConnectionLimit {
     /// used up its share, and the caller must then close the connection.
     pub async fn accept(
         &self,
-        listener: &TcpListener,
-    ) -> (TcpStream, SocketAddr, Option<ConnectionPermit>) {
-        let (stream, address, capacity) = self.accept_any_address(listener).await;
-        (stream, address, self.admit(capacity, address.ip()))
+        listener: &tokio::net::TcpListener,
+    ) -> (tokio::net::TcpStream, SocketAddr, Option<ConnectionPermit>) {
+        let capacity = self.reserve().await;
+        loop {
+            let error = match listener.accept().await {
+                Ok((stream, address)) if self.priority.allows(&stream) => {
+                    return (stream, address, self.admit(capacity, address.ip()));
+                }
+                Ok(_) => descriptors_reserved(),
+                Err(error) => error,
+            };
+            self.wait_after(error).await;
+        }
     }
 
     /// Waits for capacity and accepts a connection. The caller applies the per-IP limit with
@@ -84,14 +94,32 @@ impl ConnectionLimit {
         &self,
         listener: &TcpListener,
     ) -> (TcpStream, SocketAddr, CapacityPermit) {
+        let capacity = self.reserve().await;
+        loop {
+            let error = match listener.accept().await {
+                Ok((stream, address)) if self.allows(&stream) => {
+                    return (stream, address, capacity);
+                }
+                Ok(_) => descriptors_reserved(),
+                Err(error) => error,
+            };
+            self.wait_after(error).await;
+        }
+    }
+
+    /// A simulated socket has no descriptor.
+    fn allows(&self, stream: &TcpStream) -> bool {
+        stream.system().is_none_or(|socket| self.priority.allows(socket))
+    }
+
+    async fn reserve(&self) -> CapacityPermit {
         let own = Arc::clone(&self.permits).acquire_owned().await;
         let own = own.expect("the semaphore is never closed");
         let shared = match self.shared {
             Some(shared) => shared.acquire().await.ok(),
             None => None,
         };
-        let (stream, address) = self.accept_within_budget(listener).await;
-        (stream, address, CapacityPermit { _listener: own, _shared: shared })
+        CapacityPermit { _listener: own, _shared: shared }
     }
 
     /// Returns `None` if `client` has used up its share.
@@ -103,19 +131,19 @@ impl ConnectionLimit {
         Some(ConnectionPermit { _address: self.per_ip.admit(client)?, _capacity: capacity })
     }
 
-    async fn accept_within_budget(&self, listener: &TcpListener) -> (TcpStream, SocketAddr) {
-        loop {
-            let error = match listener.accept().await {
-                Ok((stream, address)) if self.priority.allows(&stream) => return (stream, address),
-                Ok(_) => io::Error::other("the remaining file descriptors are reserved"),
-                Err(error) if is_connection_error(&error) => continue,
-                Err(error) => error,
-            };
-            tracing::warn!(%error, "accept failed; if this persists, raise the open file limit");
-            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            self.priority.available().await;
+    /// Waits until another accept may succeed.
+    async fn wait_after(&self, error: io::Error) {
+        if is_connection_error(&error) {
+            return;
         }
+        tracing::warn!(%error, "accept failed; if this persists, raise the open file limit");
+        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+        self.priority.available().await;
     }
+}
+
+fn descriptors_reserved() -> io::Error {
+    io::Error::other("the remaining file descriptors are reserved")
 }
 
 /// Returns true for an accept error that affects only one connection, such as an early reset.

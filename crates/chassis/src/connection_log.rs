@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use mutex::Mutex;
 use telemetry::metrics::{Counter, Family, Gauge, Registry};
 use tokio::time::Instant;
 
 use crate::config::Purpose;
 use crate::connection_table::{Connections, Listing, Registration};
-use crate::mutex::lock;
 
 /// Minimum time between two warnings with the same listener and reason. Clients cause these events, so
 /// they must not be able to flood the log.
@@ -258,7 +258,7 @@ impl ConnectionLog {
     /// that have had none since the previous warning.
     fn claim_warning(&self, label: &'static str) -> Option<u64> {
         let now = Instant::now();
-        let mut warnings = lock(&self.warnings);
+        let mut warnings = self.warnings.lock();
         if let Some(last) = warnings.get_mut(label)
             && now < last.at + WARNING_INTERVAL
         {

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use client::TlsConfig;
 use futures_util::future::BoxFuture;
+use mutex::Mutex;
 use telemetry::metrics::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -29,7 +30,6 @@ use crate::error_formats::ErrorFormats;
 use crate::fast_path::FastPath;
 use crate::health::Health;
 use crate::limit_overrides::LimitOverrides;
-use crate::mutex::lock;
 use crate::options::{CheckCredentials, CredentialCheck};
 use crate::progress::Progress;
 use crate::rate_limit::RateLimits;
@@ -49,7 +49,7 @@ pub struct Context<C> {
     pub peer_listen: SocketAddr,
     /// The source of time.
     pub clock: Clock,
-    /// Tracks background tasks. The process waits for them after `stop`.
+    /// Tracks background tasks, which [`runtime::Spawn`] starts. The process waits for them after `stop`.
     pub tasks: TaskTracker,
     /// Cancelled when the drain starts. Only long polls and SSE streams end on it.
     pub draining: CancellationToken,
@@ -327,13 +327,13 @@ impl Listeners {
     }
 
     pub(crate) fn conventions(&self, name: &'static str) -> ConventionsSlot {
-        Arc::clone(lock(&self.conventions).entry(name).or_default())
+        Arc::clone(self.conventions.lock().entry(name).or_default())
     }
 
     /// Sets the routes of the listener `name`. Call it in the start function: like the client
     /// listener, it responds with 503 until that returns.
     pub fn serve(&self, name: &'static str, router: Router) {
-        lock(&self.routers).insert(name, router);
+        self.routers.lock().insert(name, router);
     }
 
     /// Makes `serve` serve each connection of the [raw listener](crate::config::Listener::raw) `name`.
@@ -361,25 +361,25 @@ impl Listeners {
     /// Returns the open client connections of all listeners.
     #[must_use]
     pub fn connections(&self) -> Connections {
-        lock(&self.connection_logs).connections.clone()
+        self.connection_logs.lock().connections.clone()
     }
 
     pub(crate) fn connection_log(&self, name: &'static str) -> Arc<ConnectionLog> {
-        lock(&self.connection_logs).of_listener(name)
+        self.connection_logs.lock().of_listener(name)
     }
 
     pub(crate) fn raw_handler(&self, name: &'static str) -> RawHandler {
-        lock(&self.raw_handlers).entry(name).or_default().clone()
+        self.raw_handlers.lock().entry(name).or_default().clone()
     }
 
     /// Sets the routes of the client listener of a service that has a
     /// [`Listener::ADMIN`](crate::config::Listener::ADMIN).
     pub fn serve_traffic(&self, router: Router, fast_path: FastPath) {
-        *lock(&self.traffic) = (router, fast_path);
+        *self.traffic.lock() = (router, fast_path);
     }
 
     pub(crate) fn take_traffic(&self) -> (Router, FastPath) {
-        std::mem::take(&mut lock(&self.traffic))
+        std::mem::take(&mut self.traffic.lock())
     }
 
     /// Returns the bound addresses of the listener `name`, with their actual ports.
@@ -398,7 +398,7 @@ impl Listeners {
     }
 
     pub(crate) fn take_router(&self, name: &str) -> Router {
-        lock(&self.routers).remove(name).unwrap_or_default()
+        self.routers.lock().remove(name).unwrap_or_default()
     }
 }
 
@@ -454,6 +454,7 @@ pub struct Service {
     /// Describes `public`; served as `/openapi.json` and `/docs`.
     pub openapi: OpenApi,
     /// Resolves with the cause of a fatal error, such as a failed WAL, which stops the process. A
-    /// service without such errors passes `Box::pin(std::future::pending())`.
+    /// service without such errors passes `Box::pin(std::future::pending())`. The panic of an
+    /// essential task stops the process too.
     pub failed: BoxFuture<'static, String>,
 }

@@ -15,10 +15,10 @@ pub fn observe(data_dir: &Path, metrics: &Registry) {
         "Size of the file system that holds the data directory.",
     );
     let data_dir = data_dir.to_owned();
-    metrics.before_encoding(move || match rustix::fs::statvfs(&data_dir) {
-        Ok(stats) => {
-            free_bytes.set_count(stats.f_bavail.saturating_mul(stats.f_frsize));
-            size_bytes.set_count(stats.f_blocks.saturating_mul(stats.f_frsize));
+    metrics.before_encoding(move || match storage::internal::disk_space(&data_dir) {
+        Ok(space) => {
+            free_bytes.set_count(space.available);
+            size_bytes.set_count(space.total);
         }
         Err(error) => tracing::debug!(%error, "cannot measure the free disk space"),
     });

@@ -3,13 +3,13 @@
 //! They do not affect readiness, because another node would not serve such a group any better.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use mutex::Mutex;
 use telemetry::metrics::{Gauge, Registry};
 use tokio::time::{Duration, Instant};
 
 use crate::health::Health;
-use crate::mutex::lock;
 
 /// A condition is published once it has lasted this long, which hides ordinary elections.
 const MIN_DURATION: Duration = Duration::from_secs(2);
@@ -57,7 +57,7 @@ impl GroupHealth {
         let output = |condition, name: &str, label, gauge| {
             let notice = Arc::new(Mutex::new(Ok(())));
             let state = Arc::clone(&notice);
-            health.notice(name, move || lock(&state).clone());
+            health.notice(name, move || state.lock().clone());
             Output { condition, label, gauge, notice }
         };
         let leaderless = metrics
@@ -100,7 +100,7 @@ impl GroupHealth {
             }
             gauge.set_count(names.len() as u64);
             let (listed, omitted) = names.split_at(names.len().min(MAX_LISTED));
-            *lock(notice) = match omitted.len() {
+            *notice.lock() = match omitted.len() {
                 _ if names.is_empty() => Ok(()),
                 0 => Err(format!("{label}: {}", listed.join(", "))),
                 more => Err(format!("{label}: {} and {more} more", listed.join(", "))),

@@ -5,11 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use mutex::Mutex;
 use telemetry::ExportHealth;
-
-use crate::mutex::lock;
 
 /// The notice of a node whose spans do not reach the collector.
 pub(crate) const TRACE_EXPORT: &str = "trace_export";
@@ -66,7 +65,7 @@ impl Health {
     pub fn check(&self, name: impl Into<String>, reason: impl Into<String>) -> Check {
         let check = Check { state: Arc::new(Mutex::new(Err(reason.into()))) };
         let state = Arc::clone(&check.state);
-        self.probe(name, move || lock(&state).clone());
+        self.probe(name, move || state.lock().clone());
         check
     }
 
@@ -76,7 +75,8 @@ impl Health {
         name: impl Into<String>,
         probe: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        lock(&self.checks)
+        self.checks
+            .lock()
             .insert(name.into(), RegisteredCheck { probe: Arc::new(probe), is_notice: false });
     }
 
@@ -86,7 +86,8 @@ impl Health {
         name: impl Into<String>,
         probe: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        lock(&self.checks)
+        self.checks
+            .lock()
             .insert(name.into(), RegisteredCheck { probe: Arc::new(probe), is_notice: true });
     }
 
@@ -96,18 +97,18 @@ impl Health {
         name: &'static str,
         probe: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        lock(&self.transient_notices).insert(name, Arc::new(probe));
+        self.transient_notices.lock().insert(name, Arc::new(probe));
     }
 
     /// Lists the notice [`TRACE_EXPORT`] while exports fail.
     pub(crate) fn watch_trace_export(&self, export: ExportHealth) {
-        *lock(&self.trace_export) = Some(export.clone());
+        *self.trace_export.lock() = Some(export.clone());
         self.transient_notice(TRACE_EXPORT, move || export.problem().map_or(Ok(()), Err));
     }
 
     /// Tests the span exporter. Returns `None` if there is none.
     pub(crate) async fn test_trace_export(&self) -> Option<Finding> {
-        let export = lock(&self.trace_export).clone()?;
+        let export = self.trace_export.lock().clone()?;
         export.test().await;
         Some(Finding { name: TRACE_EXPORT.to_owned(), failure: export.problem(), is_notice: true })
     }
@@ -119,21 +120,21 @@ impl Health {
     }
 
     pub(crate) fn set_stall(&self, name: &'static str, reason: Option<String>) {
-        lock(&self.stalls).insert(name, reason);
+        self.stalls.lock().insert(name, reason);
     }
 
     /// Evaluates all checks, in name order.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
-        let mut checks = lock(&self.checks).clone();
-        let stalls = lock(&self.stalls).clone();
+        let mut checks = self.checks.lock().clone();
+        let stalls = self.stalls.lock().clone();
         for (name, reason) in stalls {
             if reason.is_some() || !checks.contains_key(name) {
                 let probe = Arc::new(move || reason.clone().map_or(Ok(()), Err));
                 checks.insert(name.to_owned(), RegisteredCheck { probe, is_notice: false });
             }
         }
-        let transient_notices = lock(&self.transient_notices).clone();
+        let transient_notices = self.transient_notices.lock().clone();
         for (name, probe) in transient_notices {
             if let Err(reason) = probe() {
                 let probe = Arc::new(move || Err(reason.clone()));
@@ -162,17 +163,17 @@ impl fmt::Debug for Health {
 impl Check {
     /// Marks the check as passing.
     pub fn pass(&self) {
-        *lock(&self.state) = Ok(());
+        *self.state.lock() = Ok(());
     }
 
     /// Marks the check as failing. `/readyz` shows `reason`.
     pub fn fail(&self, reason: impl Into<String>) {
-        *lock(&self.state) = Err(reason.into());
+        *self.state.lock() = Err(reason.into());
     }
 
     /// Passes on `Ok`, fails on `Err`.
     pub fn set(&self, state: Result<(), String>) {
-        *lock(&self.state) = state;
+        *self.state.lock() = state;
     }
 }
 

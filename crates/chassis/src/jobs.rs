@@ -2,19 +2,19 @@
 //!
 //! Each job has its own task and its own schedule, so it cannot delay another job. It wraps every
 //! pass in [`Job::run`]. A job is *stalled* if its passes have hung or failed for [`STALL_TIMEOUT`]
-//! without progress, or if it has panicked. A job that sleeps after a successful pass is healthy.
+//! without progress. A job that sleeps after a successful pass is healthy. A panic stops the node.
 //!
 //! The health check `jobs` and the metrics evaluate this when they are read, so they do not depend
 //! on the stalled task. The check is a notice: the cause usually affects all nodes alike.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use erased::SpawnErased as _;
 use futures_util::FutureExt as _;
+use mutex::Mutex;
+use runtime::Spawn as _;
 use telemetry::metrics::{Counter, Family, Registry};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -22,7 +22,6 @@ use tokio_util::task::TaskTracker;
 
 use crate::context::Context;
 use crate::health::Health;
-use crate::mutex::lock;
 
 /// Time without progress after which a job is stalled. It exceeds the duration of a failover.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -65,7 +64,6 @@ struct JobState {
     /// The start of the unfinished work, or its last progress. `None` after a successful pass.
     pending_since: Option<Instant>,
     last_error: Option<String>,
-    has_panicked: bool,
 }
 
 impl Jobs {
@@ -109,19 +107,15 @@ impl Jobs {
         Self { table, runs, failures, tasks, stop }
     }
 
-    /// Runs the loop of the job `name` in its own task. The loop is dropped when the service stops.
+    /// Runs the loop of the job `name` in an essential task. The loop is dropped when the service stops.
     pub fn spawn<F>(&self, name: &'static str, job_loop: impl FnOnce(Job) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let job = self.register(name);
-        let running = AssertUnwindSafe(job_loop(job.clone()).boxed()).catch_unwind();
-        self.tasks.spawn_until(self.stop.clone(), async move {
-            if running.await.is_err() {
-                lock(&job.state).has_panicked = true;
-                // Keeps the job registered.
-                std::future::pending::<()>().await;
-            }
+        let running = job_loop(job.clone()).boxed();
+        self.tasks.spawn_until(name, self.stop.clone(), async move {
+            running.await;
             drop(job);
         });
     }
@@ -146,20 +140,20 @@ impl Jobs {
         probe: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) {
         let probe: Arc<StallProbe> = Arc::new(probe);
-        lock(&self.table.probes).insert(name, Arc::downgrade(&probe));
+        self.table.probes.lock().insert(name, Arc::downgrade(&probe));
         let stop = self.stop.clone();
-        self.tasks.spawn_erased(async move {
+        self.tasks.spawn_essential("stall_probe", async move {
             stop.cancelled().await;
             drop(probe);
         });
     }
 
     fn insert(&self, name: &'static str, title: String) -> Job {
-        let state = JobState { title, pending_since: None, last_error: None, has_panicked: false };
+        let state = JobState { title, pending_since: None, last_error: None };
         let state = Arc::new(Mutex::new(state));
         let runs = self.runs.with(&[name]);
         let failures = self.failures.with(&[name]);
-        let mut table = lock(&self.table.jobs);
+        let mut table = self.table.jobs.lock();
         let jobs = table.entry(name).or_default();
         if jobs.len() == jobs.capacity() {
             jobs.retain(|job| job.strong_count() > 0);
@@ -183,12 +177,12 @@ impl Job {
 
     /// Starts a pass that is not a single future.
     pub fn start(&self) {
-        lock(&self.state).pending_since.get_or_insert_with(Instant::now);
+        self.state.lock().pending_since.get_or_insert_with(Instant::now);
     }
 
     /// Reports that a long pass has advanced, which restarts the stall timeout.
     pub fn progress(&self) {
-        if let Some(since) = &mut lock(&self.state).pending_since {
+        if let Some(since) = &mut self.state.lock().pending_since {
             *since = Instant::now();
         }
     }
@@ -196,7 +190,7 @@ impl Job {
     /// Ends the pass that [`start`](Self::start) started.
     pub fn finish<T, E: Display>(&self, result: &Result<T, E>) {
         self.runs.inc();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.last_error = result.as_ref().err().map(ToString::to_string);
         if result.is_ok() {
             state.pending_since = None;
@@ -210,9 +204,6 @@ impl JobState {
     /// Describes the stall, if the job is stalled.
     fn stall(&self) -> Option<String> {
         let title = &self.title;
-        if self.has_panicked {
-            return Some(format!("{title} has panicked, so restart this node"));
-        }
         let pending = self.pending_since?.elapsed();
         let cause = self.last_error.as_deref().unwrap_or("its current pass has not finished");
         (pending >= STALL_TIMEOUT)
@@ -222,12 +213,14 @@ impl JobState {
 
 /// Returns every name with the descriptions of its stalled jobs.
 fn stalls(table: &JobTable) -> Vec<(&'static str, Vec<String>)> {
-    let stall = |job: &Weak<Mutex<JobState>>| job.upgrade().and_then(|state| lock(&state).stall());
-    let mut stalls: Vec<_> = lock(&table.jobs)
+    let stall = |job: &Weak<Mutex<JobState>>| job.upgrade().and_then(|state| state.lock().stall());
+    let mut stalls: Vec<_> = table
+        .jobs
+        .lock()
         .iter()
         .map(|(name, jobs)| (*name, jobs.iter().filter_map(stall).collect()))
         .collect();
-    let probes = lock(&table.probes).clone();
+    let probes = table.probes.lock().clone();
     for (name, probe) in probes {
         stalls.push((name, probe.upgrade().map(|probe| probe()).unwrap_or_default()));
     }
@@ -271,22 +264,29 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn hung_and_panicked_jobs_are_reported_and_do_not_delay_shutdown() {
+    async fn hung_job_is_reported_and_does_not_delay_shutdown() {
         let (jobs, health, metrics) = jobs();
         jobs.spawn("hung", |job| async move {
             job.run(std::future::pending::<Result<(), String>>()).await.unwrap();
         });
-        jobs.spawn("buggy", |_| async { panic!("injected") });
         let idle = jobs.register("idle");
         idle.run(async { OK }).await.unwrap();
         sleep(STALL_TIMEOUT * 2).await;
-        let counts = ["buggy", "hung", "idle"].map(|name| stalled(&metrics, name));
-        assert_eq!(counts, [Some(1.0), Some(1.0), Some(0.0)]);
+        let counts = ["hung", "idle"].map(|name| stalled(&metrics, name));
+        assert_eq!(counts, [Some(1.0), Some(0.0)]);
         assert!(notice(&health).unwrap().contains("hung has been stalled for 60 s"));
         jobs.stop.cancel();
         jobs.tasks.close();
         jobs.tasks.wait().await;
         assert_eq!((notice(&health), stalled(&metrics, "hung")), (None, Some(0.0)));
+    }
+
+    #[tokio::test]
+    async fn panic_of_job_fails_node_and_names_job() {
+        let (jobs, ..) = jobs();
+        let owner = runtime::Owner::new(jobs.tasks.clone(), jobs.stop.clone());
+        owner.scope(async { jobs.spawn("buggy", |_| async { panic!("injected") }) }).await;
+        assert_eq!(owner.failed().await, "the task `buggy` panicked: injected");
     }
 
     #[tokio::test(start_paused = true)]

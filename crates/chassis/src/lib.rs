@@ -16,14 +16,17 @@
 //! | Requests | [`extract`], `options`, [`resource`] (entity tags, dry runs), `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
 //! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`], [`paging`] |
 //! | Observability | [`access_log`], [`operation_span`], `background` (untraced requests), [`wal_metrics`], [`disk_metrics`], [`group_health`], [`jobs`] (background jobs), [`copy_progress`], [`archive_status`] |
-//! | Stored data | [`scrub`] (background verification), [`offline`] (`verify-data`, `salvage`) |
+//! | Stored data | [`scrub`] (background verification), [`offline`] (`verify-data`, `salvage`), `in_place_file` |
 //! | Time | [`clock`], [`clock_file`] (service time across restarts) |
-//! | Support | [`testing`], `mutex`, `compat` (deprecated names) |
+//! | Support | [`testing`], `compat` (deprecated names) |
 //!
 //! **Invariant:** only this crate and the services' HTTP layers depend on axum.
 //!
 //! **Invariant:** every error response is a [`problem::Problem`]. Only a compatible API renders it
 //! in another format ([`error_formats`]).
+//!
+//! **Invariant:** every task of a node belongs to its [`runtime::Owner`]. The panic of an essential
+//! task stops the node, and the shutdown waits for all tasks.
 //!
 //! **Invariant:** access is denied by default. Each service lists the permissions that its routes
 //! require ([`auth`]).
@@ -63,12 +66,12 @@ pub mod group_health;
 pub mod grpc;
 mod header_lookup;
 pub mod health;
+mod in_place_file;
 pub mod jobs;
 mod layers;
 pub mod limit_overrides;
 mod listen;
 pub mod long_poll;
-mod mutex;
 pub mod offline;
 pub mod operation_span;
 pub mod operations;

@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use crate::mutex::lock;
+use mutex::Mutex;
 
 /// The /64 mask. A provider assigns one customer at least that much of the IPv6 address space.
 const IPV6_NETWORK_MASK: u128 = !0 << 64;
@@ -43,7 +43,7 @@ impl PerIpLimit {
     #[must_use]
     pub fn admit(self: &Arc<Self>, address: IpAddr) -> Option<IpPermit> {
         let address = network(address);
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         let count = counts.entry(address).or_default();
         if *count >= self.max {
             return None;
@@ -55,7 +55,7 @@ impl PerIpLimit {
 
 impl Drop for IpPermit {
     fn drop(&mut self) {
-        let mut counts = lock(&self.limit.counts);
+        let mut counts = self.limit.counts.lock();
         if let Some(count) = counts.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
@@ -80,7 +80,7 @@ mod tests {
         drop(first);
         let third = admit("10.0.0.1").unwrap();
         drop((second, third, other));
-        assert!(lock(&limit.counts).is_empty());
+        assert!(limit.counts.lock().is_empty());
     }
 
     #[test]

@@ -1,18 +1,19 @@
 //! The background job that verifies a node's files, so that damage is found before a second replica
 //! suffers it too.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, sync_channel};
 use std::time::Duration;
 
-use erased::SpawnErased as _;
 use serde::{Deserialize, Serialize};
 use storage::Scrub;
-use tokio::runtime::Handle;
+use telemetry::metrics::Counter;
 use tokio::time::sleep;
 
 use crate::context::Context;
-use crate::jobs::Jobs;
+use crate::jobs::{Job, Jobs};
 
 /// Maximum delay of the first pass, so that a node that restarts often is verified too. It also
 /// applies after a failed pass.
@@ -90,34 +91,57 @@ pub fn spawn<C>(
     if interval.is_zero() {
         return;
     }
-    let tasks = context.tasks.clone();
-    let stop = context.stop.clone();
     jobs.spawn("scrub", |job| async move {
-        let progress = job.clone();
-        let runtime = Handle::current();
-        let mut unpaced_bytes = 0;
-        // The blocking thread calls this after each read. It returns false to end the pass.
-        let pace = move |read: u64| {
-            bytes.add(read);
-            progress.progress();
-            unpaced_bytes += read;
-            if let Some(pause) = settings.pause(&mut unpaced_bytes) {
-                runtime.block_on(stop.run_until_cancelled(sleep(pause)));
-            }
-            !stop.is_cancelled()
-        };
         let mut has_passed = false;
         loop {
             sleep(if has_passed { interval } else { interval.min(MAX_FIRST_DELAY) }).await;
+            let (_running, stopped) = sync_channel(0);
+            let mut pacer = Pacer {
+                settings,
+                unpaced_bytes: 0,
+                bytes: bytes.clone(),
+                job: job.clone(),
+                stopped,
+            };
             let target = Arc::clone(&target);
-            let mut pace = pace.clone();
-            let pass = tasks.spawn_blocking_erased(move || target.scrub(&mut pace));
+            let scrub = move || target.scrub(&mut |read| pacer.pace(read));
+            let pass = runtime::spawn_blocking("scrub_pass", scrub);
             has_passed = job.run(async { pass.await.map_err(io::Error::from)? }).await.is_ok();
             if has_passed {
                 passes.inc();
             }
         }
     });
+}
+
+/// Limits the read rate of one pass, on its blocking thread.
+struct Pacer {
+    settings: ScrubSettings,
+    unpaced_bytes: u64,
+    bytes: Counter,
+    job: Job,
+    /// Disconnects when the job's task is dropped, which interrupts a pause.
+    stopped: Receiver<Infallible>,
+}
+
+impl Pacer {
+    /// Records a read of `read_bytes`. Returns false to end the pass.
+    fn pace(&mut self, read_bytes: u64) -> bool {
+        self.bytes.add(read_bytes);
+        self.job.progress();
+        self.unpaced_bytes += read_bytes;
+        let pause = self.settings.pause(&mut self.unpaced_bytes);
+        // A simulation has only one thread, and a pass cannot be resumed, so it runs without pauses.
+        wait_unless_stopped(pause.filter(|_| !runtime::simulation::is_active()), &self.stopped)
+    }
+}
+
+/// Blocks for `pause`. Returns false as soon as `stopped` is disconnected.
+fn wait_unless_stopped(pause: Option<Duration>, stopped: &Receiver<Infallible>) -> bool {
+    match pause {
+        Some(pause) => stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout),
+        None => stopped.try_recv() == Err(TryRecvError::Empty),
+    }
 }
 
 #[cfg(test)]
@@ -132,5 +156,18 @@ mod tests {
             ScrubSettings::default().pause(&mut unpaid)
         });
         assert_eq!(pauses.sum::<Duration>(), Duration::from_secs(2));
+    }
+
+    #[tokio::test]
+    async fn stop_interrupts_pause_and_ends_pass() {
+        let (running, stopped) = sync_channel(0);
+        assert!(wait_unless_stopped(None, &stopped));
+        assert!(wait_unless_stopped(Some(Duration::from_millis(1)), &stopped));
+        let pass = runtime::spawn_blocking("scrub_pass", move || {
+            [Some(Duration::from_secs(3600)), None]
+                .map(|pause| wait_unless_stopped(pause, &stopped))
+        });
+        drop(running);
+        assert_eq!(pass.await.unwrap(), [false, false]);
     }
 }

@@ -1,8 +1,6 @@
 //! Test support: runs a service with the full chassis inside the test's runtime.
 
-use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,11 +15,9 @@ use crate::context::{Context, Service};
 use crate::server::{self, Server, Sockets};
 use crate::start_error::StartError;
 
-/// The lock files of the logs of a Raft node and of a replica node, in the data directory.
-const LOG_LOCKS: [&str; 2] = ["wal/LOCK", "log/LOCK"];
-/// Time after which a service starts although its log is locked, and reports that itself.
-const UNLOCK_TIMEOUT: Duration = Duration::from_secs(20);
-const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The maximum wait for the tasks of a stopped server. It is longer than that of a process, whose exit
+/// frees the data directory in any case.
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A server under test. If dropped, it runs until its runtime ends; use [`Running::stop`] to stop
 /// it.
@@ -138,13 +134,13 @@ where
             endpoint.address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         }
     }
-    let _ = tokio::time::timeout(UNLOCK_TIMEOUT, until_log_is_unlocked(&info.base.data_dir)).await;
     let sockets = Sockets::bind(&info.endpoints).await?;
     let config = Arc::new(adapter.config);
     let typed = Arc::clone(&config);
     let start = move |context: Context<ServiceInfo>| start(context.with_config(typed));
-    // Boxed, or the future of every test would contain that of the service's start function.
-    let server = Box::pin(server::start(info, sockets, clock, Registry::default(), start)).await?;
+    let starting = server::start(info, sockets, clock, Registry::default(), STOP_TIMEOUT, start);
+    // Boxed to keep the future of every test small.
+    let server = Box::pin(starting).await?;
     let context = server.context.clone().with_config(config);
     Ok(Running {
         url: format!("http://{}", context.listen),
@@ -152,18 +148,6 @@ where
         context,
         server,
     })
-}
-
-/// A read of the previous server may still run on a blocking thread, and keeps the log open until it
-/// ends. A real server releases the lock when its process exits.
-async fn until_log_is_unlocked(data_dir: &Path) {
-    for name in LOG_LOCKS {
-        let Ok(lock) = File::open(data_dir.join(name)) else { continue };
-        // Closing the file would not unlock it while a forked child has a copy of the descriptor.
-        while lock.try_lock().is_err() || lock.unlock().is_err() {
-            tokio::time::sleep(UNLOCK_POLL_INTERVAL).await;
-        }
-    }
 }
 
 /// Asserts that a default configuration file, as in `deploy/config/`, lists every key, possibly
@@ -188,17 +172,20 @@ pub fn assert_default_settings<S: ServiceSettings + Default + Serialize + Deseri
 }
 
 impl<C: ServiceConfig> Running<C> {
-    /// Drains and stops, as SIGTERM does. Afterwards the data directory is free again.
+    /// Drains and stops, as SIGTERM does. Afterwards the data directory is free again, unless the caller
+    /// has kept a clone of the context or a handle of the service.
     pub async fn stop(self) {
+        drop(self.context);
         self.server.drain().await;
     }
 
-    /// Closes connections and stops without draining.
+    /// Like [`stop`](Self::stop), but closes the connections without draining.
     pub async fn abort(self) {
+        drop(self.context);
         self.server.stop().await;
     }
 
-    /// Resolves when the service reports a fatal error.
+    /// Resolves when the service reports a fatal error or an essential task panics.
     pub async fn failed(&mut self) -> String {
         (&mut self.server.failed).await
     }

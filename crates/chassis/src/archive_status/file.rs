@@ -1,12 +1,12 @@
 //! The file `archive-status` in the data directory.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use api::archive_status::ArchiveStatus;
 use serde::{Deserialize, Serialize};
+
+use crate::in_place_file;
 
 pub(super) const NAME: &str = "archive-status";
 const VERSION: u32 = 1;
@@ -23,7 +23,7 @@ struct Record {
 /// Reads the file. A node without one has never been archived.
 pub(super) fn load(path: &Path) -> io::Result<ArchiveStatus> {
     let mut status = ArchiveStatus::default();
-    let record: Record = match fs::read(path) {
+    let record: Record = match storage::internal::read_file(path) {
         Ok(bytes) => serde_json::from_slice(&bytes)?,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(status),
         Err(error) => return Err(error),
@@ -40,13 +40,13 @@ pub(super) fn save(path: &Path, status: ArchiveStatus) -> io::Result<()> {
     let ArchiveStatus { newest_point_ms, retired_ms, .. } = status;
     let json = serde_json::to_string(&Record { version: VERSION, newest_point_ms, retired_ms })?;
     let line = format!("{json:<width$}\n", width = FILE_BYTES - 1);
-    let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-    file.write_all_at(line.as_bytes(), 0)?;
-    file.sync_data()
+    in_place_file::overwrite(path, line.as_bytes())?.sync_data()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

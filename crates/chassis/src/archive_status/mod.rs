@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::archive_status::{ArchiveStatus, ArchiveStatusResponse};
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use telemetry::metrics::Registry;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
@@ -49,7 +49,8 @@ impl ArchiveMonitor {
         let failure = Arc::clone(&monitor.failure);
         context.health.transient_notice("archiver", move || failure.notice());
         let changes = monitor.status.subscribe();
-        context.tasks.spawn_erased(monitor.clone().save_changes(changes, context.stop.clone()));
+        let saving = monitor.clone().save_changes(changes, context.stop.clone());
+        context.tasks.spawn_essential("archive_status", saving);
         monitor
     }
 
@@ -141,7 +142,7 @@ impl ArchiveMonitor {
     async fn save(&self) -> io::Result<()> {
         let path = Arc::clone(&self.path).lock_owned().await;
         let status = *self.status.borrow();
-        erased::spawn_blocking(move || file::save(&path, status)).await?
+        runtime::spawn_blocking("archive_status_write", move || file::save(&path, status)).await?
     }
 }
 

@@ -1,17 +1,16 @@
 //! The tokens file: parsing, reloading and lookup by hash.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use api::auth::Role;
 use api::auth::latest::{TokenEntry, TokenFile, TokenRole};
+use mutex::Mutex;
 use scram::{Credential, InvalidCredential, KeyLine};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio_util::sync::CancellationToken;
-
-use crate::mutex::lock;
 
 /// The permissions of one token.
 #[derive(Debug)]
@@ -110,7 +109,7 @@ impl Tokens {
     }
 
     fn grants(&self) -> Arc<GrantsByHash> {
-        Arc::clone(&lock(&self.current).grants)
+        Arc::clone(&self.current.lock().grants)
     }
 
     /// Reloads the file and returns true if it has changed. On error, the previous tokens stay.
@@ -136,11 +135,11 @@ impl Tokens {
 
     fn replace(&self, previous: &GrantsByHash) -> Result<bool, TokensError> {
         let text = read(&self.path)?;
-        if lock(&self.current).text == text {
+        if self.current.lock().text == text {
             return Ok(false);
         }
         let grants = Arc::new(parse(&self.path, &text, previous)?);
-        *lock(&self.current) = LoadedFile { text, grants };
+        *self.current.lock() = LoadedFile { text, grants };
         Ok(true)
     }
 

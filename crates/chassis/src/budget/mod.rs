@@ -14,14 +14,14 @@ pub(crate) mod response;
 mod scope;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use api::problem::Code;
+use mutex::Mutex;
 use telemetry::metrics::{Counter, Registry};
 use tokio::sync::Notify;
 
-use crate::mutex::lock;
 use crate::problem::Problem;
 
 pub use charge::Charge;
@@ -173,7 +173,7 @@ impl Budget {
     /// Returns whether a response of this route keeps the budget overdrawn. Further writes on the
     /// route are rejected before they run, because they cannot be rejected afterwards.
     pub(crate) fn is_overdrawn_by(&self, route: u64) -> bool {
-        self.used() > self.0.limit && lock(&self.0.overdrawn_routes).contains(&route)
+        self.used() > self.0.limit && self.0.overdrawn_routes.lock().contains(&route)
     }
 
     /// Counts a rejection and returns its problem: 503 with `Retry-After`.

@@ -6,7 +6,7 @@
 use std::collections::hash_map::Entry;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use mutex::Mutex;
 
 use super::{Budget, Charge, SMALL_BYTES, Scope, Tier};
-use crate::mutex::lock;
 use crate::problem::Problem;
 
 /// A buffered response is sent in frames of this size, so that its progress is visible.
@@ -50,7 +50,7 @@ struct Unsent {
 impl Unsent {
     fn new(budget: &Budget, charge: Option<Charge>, route: Option<u64>) -> Arc<Self> {
         if let Some(route) = route {
-            lock(&budget.0.overdrawn_routes).push(route);
+            budget.0.overdrawn_routes.lock().push(route);
         }
         Arc::new(Self {
             budget: budget.clone(),
@@ -70,7 +70,7 @@ impl Unsent {
 impl Drop for Unsent {
     fn drop(&mut self) {
         let Some(route) = self.route else { return };
-        let mut routes = lock(&self.budget.0.overdrawn_routes);
+        let mut routes = self.budget.0.overdrawn_routes.lock();
         if let Some(at) = routes.iter().position(|other| *other == route) {
             routes.swap_remove(at);
         }
@@ -111,7 +111,7 @@ impl Drop for TrackedFrame {
 impl Budget {
     /// Charges a frame once for all streams that send the same memory, as the subscribers of one event do.
     fn acquire_shared(&self, data: &Bytes, tier: Tier) -> bool {
-        match lock(&self.0.frames).entry((data.as_ptr().addr(), data.len())) {
+        match self.0.frames.lock().entry((data.as_ptr().addr(), data.len())) {
             Entry::Occupied(mut holders) => *holders.get_mut() += 1,
             Entry::Vacant(slot) => {
                 if !self.acquire(0, data.len() as u64, tier) {
@@ -124,7 +124,7 @@ impl Budget {
     }
 
     fn release_shared(&self, data: &Bytes) {
-        let mut frames = lock(&self.0.frames);
+        let mut frames = self.0.frames.lock();
         let Entry::Occupied(mut holders) = frames.entry((data.as_ptr().addr(), data.len())) else {
             return;
         };
@@ -277,7 +277,7 @@ impl UnsentResponses {
     /// Observes `response` if it is charged.
     pub(crate) fn add(&self, response: &Response) {
         let Some(UnsentHandle(unsent)) = response.extensions().get() else { return };
-        let mut responses = lock(&self.0);
+        let mut responses = self.0.lock();
         // Pruning only a full list keeps the cost per response constant with thousands of streams.
         if responses.len() == responses.capacity() {
             responses.retain(|unsent| unsent.strong_count() > 0);
@@ -289,7 +289,7 @@ impl UnsentResponses {
 
     /// Returns true if a response has frames that the client has not read.
     pub(crate) fn has_frames(&self) -> bool {
-        let responses = lock(&self.0);
+        let responses = self.0.lock();
         responses.iter().filter_map(Weak::upgrade).any(|unsent| unsent.frames.load(Relaxed) > 0)
     }
 
@@ -297,7 +297,7 @@ impl UnsentResponses {
     /// client has not read a response for `timeout`, and more than half of the budget is in use.
     pub(crate) fn tick(&self, period: Duration, timeout: Duration) -> bool {
         let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
-        let responses = lock(&self.0);
+        let responses = self.0.lock();
         for unsent in responses.iter().filter_map(Weak::upgrade) {
             if unsent.frames.load(Relaxed) == 0 {
                 continue;
@@ -345,7 +345,7 @@ mod tests {
         assert!(budget.is_overdrawn_by(7) && !budget.is_overdrawn_by(8));
         assert_eq!(respond(&budget, write).unwrap_err(), Code::Indeterminate);
         drop((first, writes));
-        assert!(budget.used() == 0 && lock(&budget.0.overdrawn_routes).is_empty());
+        assert!(budget.used() == 0 && budget.0.overdrawn_routes.lock().is_empty());
     }
 
     #[tokio::test]

@@ -6,8 +6,8 @@
 //! contains the advertised addresses of the listener that received the request.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
+use mutex::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Listener;
@@ -119,7 +119,7 @@ fn is_valid_name(name: &str) -> bool {
 /// allocated once per process, and only the node's own settings supply keys.
 fn intern(key: String) -> &'static str {
     static KEYS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-    let mut keys = KEYS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut keys = KEYS.lock();
     if let Some(known) = keys.get(key.as_str()) {
         return known;
     }

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::Request;
+use mutex::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::consumers::{
     Consumers, Consumption, Identity, MAX_CONSUMERS, Mode, Resource, truncated,
 };
-use crate::mutex::lock;
 
 /// The protocol of a listener whose setting is not in the section of a protocol.
 const HTTP: &str = "http";
@@ -66,13 +66,13 @@ impl Connections {
             details: Mutex::new(Details { protocol, ..Details::default() }),
             connections: self.clone(),
         });
-        lock(&self.0.entries).insert(id, Arc::clone(&entry));
+        self.0.entries.lock().insert(id, Arc::clone(&entry));
         Registration(entry)
     }
 
     /// Returns the entries, oldest first. The caller reads them without delaying the acceptors.
     pub(crate) fn entries(&self) -> Vec<Arc<Entry>> {
-        lock(&self.0.entries).values().cloned().collect()
+        self.0.entries.lock().values().cloned().collect()
     }
 }
 
@@ -130,7 +130,7 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        lock(&self.0.connections.0.entries).remove(&self.0.id);
+        self.0.connections.0.entries.lock().remove(&self.0.id);
     }
 }
 
@@ -140,7 +140,7 @@ pub struct Listing(pub(crate) Option<Arc<Entry>>);
 
 impl Listing {
     pub(crate) fn details(&self) -> Option<MutexGuard<'_, Details>> {
-        self.0.as_ref().map(|entry| lock(&entry.details))
+        self.0.as_ref().map(|entry| entry.details.lock())
     }
 
     /// Replaces the protocol that the listener's setting implies.
@@ -183,7 +183,7 @@ impl Listing {
         mode: Mode,
     ) -> Consumption {
         let key = self.0.as_ref().and_then(|entry| {
-            let mut details = lock(&entry.details);
+            let mut details = entry.details.lock();
             if identity.is_some_and(|identity| identity.forwarded_for.is_some()) {
                 details.mark_as_proxy();
             }

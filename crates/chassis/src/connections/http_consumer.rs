@@ -13,7 +13,6 @@ use crate::auth::Caller;
 use crate::connection_table::consumers::{Consumption, Identity, Mode, Resource, truncated};
 use crate::connection_table::listing::{Entry, Listing};
 use crate::forwarded;
-use crate::mutex::lock;
 use crate::request_info::{CommonName, RequestInfo};
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -35,7 +34,7 @@ pub(crate) fn identify(request: &Request, has_tokens: bool) {
     if let Some(user) = user {
         // A proxy's first request on the connection may have been its own health check.
         if request.headers().contains_key(X_FORWARDED_FOR) {
-            lock(&entry.details).mark_as_proxy();
+            entry.details.lock().mark_as_proxy();
         }
         listing.set_user(user);
     }
@@ -48,7 +47,7 @@ pub(crate) fn identify(request: &Request, has_tokens: bool) {
 fn describe(entry: &Entry, request: &Request) {
     let headers = request.headers();
     entry.has_request.store(true, Relaxed);
-    let mut details = lock(&entry.details);
+    let mut details = entry.details.lock();
     if let Some(protocol) = entry.connections.protocol_of(request) {
         details.protocol = protocol;
     }

@@ -12,7 +12,6 @@ use utoipa::IntoParams;
 
 use crate::connection_table::consumers::{ConsumerKey, Record};
 use crate::connection_table::listing::{Connections, Details, Entry};
-use crate::mutex::lock;
 use crate::paging::PageQuery;
 use crate::problem::Problem;
 
@@ -179,7 +178,7 @@ impl Connections {
         let mut list = ConnectionList::default();
         let mut selected = Vec::new();
         for entry in self.entries() {
-            let mut details = lock(&entry.details);
+            let mut details = entry.details.lock();
             if !search.finds_connection(&entry, &mut details, now) {
                 continue;
             }
@@ -223,7 +222,7 @@ impl Connections {
         let mut consumers = BTreeMap::new();
         for entry in self.entries() {
             let peer = entry.address.ip();
-            let mut details = lock(&entry.details);
+            let mut details = entry.details.lock();
             for record in details.consumers.current(now) {
                 let is_found = || {
                     search.finds_consumer(&record.key) || search.finds(peer.to_string().as_bytes())
@@ -239,7 +238,7 @@ impl Connections {
 }
 
 fn connection_view(entry: &Entry, now: Instant) -> ClientConnection {
-    let mut details = lock(&entry.details);
+    let mut details = entry.details.lock();
     let mut view = ClientConnection::default();
     view.id = entry.id;
     details.protocol.clone_into(&mut view.protocol);

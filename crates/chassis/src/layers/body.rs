@@ -8,8 +8,8 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::LengthLimitError;
+use mutex::Mutex;
 use pin_project_lite::pin_project;
 use tokio::time::{Instant, Sleep, sleep};
 use tower::{BoxError, Service as _, service_fn};
@@ -28,7 +29,6 @@ use tower_http::limit::RequestBodyLimit;
 use crate::extract::{BodyError, MaxBody, too_large};
 use crate::fast_path::ResponseFuture;
 use crate::limit_overrides::UPLOAD_STEP_BYTES;
-use crate::mutex::lock;
 
 /// The limits of one request body.
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ impl BodyLimit {
 
     /// The time at which the handler last completed [`UPLOAD_STEP_BYTES`] of the body.
     pub(super) fn last_data(&self) -> Option<Instant> {
-        *lock(&self.progress.last_data)
+        *self.progress.last_data.lock()
     }
 
     /// Calls `handler` with the limited body, or responds with 413 if `Content-Length` is too large.
@@ -167,7 +167,7 @@ impl<B: Body<Data = Bytes, Error = BoxError>> Body for IdleTimeoutBody<B> {
         }
         if *this.step_bytes >= UPLOAD_STEP_BYTES {
             *this.step_bytes = 0;
-            *lock(&this.limit.progress.last_data) = Some(Instant::now());
+            *this.limit.progress.last_data.lock() = Some(Instant::now());
         }
         if let Some(timer) = this.timer.as_pin_mut() {
             timer.reset(Instant::now() + after);

@@ -2,7 +2,7 @@
 
 use std::mem::take;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use api::problem::Code;
@@ -12,6 +12,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::{Method, Version};
 use http_body::{Body as _, Frame, SizeHint};
+use mutex::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Responder;
@@ -22,7 +23,6 @@ use crate::budget::{Budget, Charge, SMALL_BYTES, Scope, Tier, billable};
 use crate::config::LimitSettings;
 use crate::extract::{BodyError, MaxBody};
 use crate::limit_overrides::{LimitOverride, is_grpc};
-use crate::mutex::lock;
 use crate::problem::Problem;
 use crate::request_info::{has_many_streams, is_body_received, route};
 
@@ -175,7 +175,7 @@ impl Meter {
         let Mode::Buffered { coding: Some(coding) } = upload.mode else { return };
         let upload = Arc::clone(upload);
         *request = content_coding::decode(take(request), coding, upload.max, move |bytes| {
-            lock(&upload.charge).resize(bytes)
+            upload.charge.lock().resize(bytes)
         });
     }
 
@@ -246,7 +246,7 @@ impl MeteredBody {
         self.received += len;
         let tier = upload.tier.unwrap_or(Tier::of(self.received));
         let Mode::Proxied { is_charged } = upload.mode else {
-            lock(&upload.charge).resize_in(billable(self.received), tier)?;
+            upload.charge.lock().resize_in(billable(self.received), tier)?;
             return Ok(data);
         };
         if data.len() < MIN_SHARED_FRAME_BYTES && !self.body.is_end_stream() {

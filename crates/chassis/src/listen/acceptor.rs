@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::net::{TcpListener, TcpStream};
+use runtime::Spawn as _;
+use runtime::net::{TcpListener, TcpStream};
 
 use super::socket_options::SocketOptions;
 use super::{ProxyProtocol, Shutdown};
@@ -62,7 +63,9 @@ impl Acceptor {
                 () = self.shutdown.graceful.cancelled() => return,
                 accepted = self.limit.accept_any_address(&listener) => accepted,
             };
-            if let Err(error) = self.socket_options.apply(&stream) {
+            if let Some(socket) = stream.system()
+                && let Err(error) = self.socket_options.apply(socket)
+            {
                 tracing::debug!(%peer, %error, "cannot set the options of a socket");
             }
             match &self.proxy_protocol {
@@ -84,11 +87,11 @@ impl Acceptor {
         capacity: CapacityPermit,
     ) {
         let Shutdown { graceful, connections, .. } = self.shutdown.clone();
-        connections.spawn(graceful.run_until_cancelled_owned(async move {
+        connections.spawn_for_request_until("proxy_protocol_header", graceful, async move {
             if let Some(client) = protocol.client_address(&mut stream, peer).await {
                 self.admit(stream, client, capacity);
             }
-        }));
+        });
     }
 
     /// Applies the per-IP limit, and passes the connection to the server.
@@ -109,6 +112,10 @@ fn reject(stream: TcpStream, reply: &[u8]) {
     if reply.is_empty() {
         return;
     }
+    let TcpStream::System(stream) = stream else {
+        let _ = stream.try_write(reply);
+        return;
+    };
     let Ok(mut stream) = stream.into_std() else { return };
     let _ = stream.write(reply);
     // Closing a socket with unread data sends a reset, which would discard the reply.

@@ -5,7 +5,7 @@
 //! a connection that is closing.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,8 +15,7 @@ use http::{Request, Version, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-
-use crate::mutex::lock;
+use mutex::Mutex;
 
 /// Draining up to this much is cheaper than a new connection.
 const DRAIN_MAX_BYTES: u64 = 64 * 1024;
@@ -76,7 +75,7 @@ pub(super) fn wrap(
 impl UnreadBody {
     /// Drains the body if possible. Returns true if the connection can be reused.
     pub(super) async fn finish(self) -> bool {
-        let state = std::mem::replace(&mut *lock(&self.state), State::InUse);
+        let state = std::mem::replace(&mut *self.state.lock(), State::InUse);
         match state {
             State::Ended => true,
             State::InUse => false,
@@ -117,7 +116,7 @@ impl http_body::Body for DrainableBody {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = ready!(Pin::new(&mut *body).poll_frame(cx));
         if frame.is_none() || body.is_end_stream() {
-            *lock(&self.state) = State::Ended;
+            *self.state.lock() = State::Ended;
         }
         Poll::Ready(frame)
     }
@@ -143,7 +142,7 @@ impl http_body::Body for DrainableBody {
 impl Drop for DrainableBody {
     fn drop(&mut self) {
         let Some(body) = self.body.take() else { return };
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if matches!(*state, State::InUse) {
             *state = State::Dropped(body);
         }

@@ -21,8 +21,9 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
-use tokio::net::TcpStream;
+use hyper_util::rt::TokioTimer;
+use runtime::net::TcpStream;
+use runtime::{Executor, Spawn as _};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
@@ -81,7 +82,8 @@ pub(super) struct Server {
 impl ConnectionServer for Server {
     fn spawn(self: Arc<Self>, accepted: Accepted, shutdown: &Shutdown) {
         let Accepted { stream, client, listing, slot } = accepted;
-        shutdown.connections.spawn(self.serve(stream, client, listing, shutdown, slot));
+        let serving = self.serve(stream, client, listing, shutdown, slot);
+        shutdown.connections.spawn_for_request("http_connection", serving);
     }
 
     fn rejection(&self, client: SocketAddr) -> Bytes {
@@ -98,7 +100,7 @@ impl Server {
         // includes the idle time between requests, and closes the connection without a response.
         let mut http1 = http1::Builder::new();
         http1.header_read_timeout(None).max_buf_size(MAX_HEAD_BYTES);
-        let mut http2 = http2::Builder::new(TokioExecutor::new());
+        let mut http2 = http2::Builder::new(Executor::SERVER);
         http2
             .timer(TokioTimer::new())
             .max_concurrent_streams(max_streams(&limits))
@@ -426,7 +428,7 @@ mod tests {
         let stream = TcpStream::connect(address).await.unwrap();
         let connection =
             Arc::new(server).serve(stream, address, Listing::default(), &Shutdown::default(), ());
-        // The runtime adds about 100 bytes, and the allocator rounds up to a size class.
+        // The runtime boxes the future, and the allocator rounds up to a size class.
         let bytes = size_of_val(&connection);
         assert!(bytes <= 896, "{bytes} bytes");
     }

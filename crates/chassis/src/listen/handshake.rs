@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::net::TcpStream;
+use runtime::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 

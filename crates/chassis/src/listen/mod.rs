@@ -36,7 +36,8 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures_util::future::Either;
 use http::HeaderValue;
-use tokio::net::TcpListener;
+use runtime::Spawn as _;
+use runtime::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -176,5 +177,5 @@ pub(crate) fn spawn(
         server: Arc::new(connection::Server::new(app, settings, &shutdown)),
         shutdown,
     };
-    tasks.spawn(Arc::new(acceptor).run(listener));
+    tasks.spawn_essential("accept_loop", Arc::new(acceptor).run(listener));
 }

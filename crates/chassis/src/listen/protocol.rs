@@ -16,7 +16,8 @@ use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
+use runtime::Executor;
 use tokio::io::AsyncWrite as _;
 use tokio::time::Instant;
 use tower::BoxError;
@@ -51,7 +52,7 @@ impl<S> HttpService for S where
 /// The settings of hyper's connections.
 pub(super) struct Builders {
     pub(super) http1: http1::Builder,
-    pub(super) http2: http2::Builder<TokioExecutor>,
+    pub(super) http2: http2::Builder<Executor>,
     /// HTTP/2 connections send keepalive pings.
     pub(super) has_pings: bool,
     /// Idle HTTP/2 connections are parked.
@@ -238,7 +239,7 @@ mod tests {
     async fn idle_connection_is_parked_once_per_tick_and_loses_no_input() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = &mut TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let stream = Either::Left(listener.accept().await.unwrap().0);
+        let stream = Either::Left(listener.accept().await.unwrap().0.into());
         let state = Arc::new(ConnectionState::default());
         let rejections = Arc::new(Rejections::new(&Settings::for_tests(), 1024));
         let socket = HttpSocket::new(stream, Arc::clone(&state), rejections);
@@ -250,7 +251,7 @@ mod tests {
         });
         let mut builders = Builders {
             http1: http1::Builder::new(),
-            http2: http2::Builder::new(TokioExecutor::new()),
+            http2: http2::Builder::new(Executor::SERVER),
             has_pings: false,
             parks_http2: true,
         };

@@ -85,9 +85,11 @@ impl ProxyProtocol {
     /// if no header names another. Returns `None` if the connection must be closed.
     pub(super) async fn client_address(
         &self,
-        stream: &mut TcpStream,
+        stream: &mut runtime::net::TcpStream,
         peer: SocketAddr,
     ) -> Option<SocketAddr> {
+        // A simulated socket cannot be peeked, and has no load balancer.
+        let runtime::net::TcpStream::System(stream) = stream else { return Some(peer) };
         let result = tokio::time::timeout(self.timeout, read_preamble(stream)).await;
         let result = result.unwrap_or(Err(HeaderError::Timeout));
         let outcome = match &result {

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::net::TcpListener;
+use runtime::Spawn as _;
+use runtime::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
 use super::acceptor::{Accepted, Acceptor, ConnectionServer};
@@ -31,7 +32,7 @@ pub(crate) fn spawn(
         proxy_protocol: settings.proxy_protocol,
         ..server.into_acceptor(&settings.limits, shutdown)
     };
-    tasks.spawn(Arc::new(acceptor).run(listener));
+    tasks.spawn_essential("accept_loop", Arc::new(acceptor).run(listener));
 }
 
 /// Spawns the accept loops of sockets that the service has bound itself. They share one connection
@@ -47,7 +48,7 @@ pub(crate) fn spawn_plain(
     let server = RawListener { handler, tls: None, log };
     let acceptor = Arc::new(server.into_acceptor(limits, shutdown));
     for listener in listeners {
-        tasks.spawn(Arc::clone(&acceptor).run(listener));
+        tasks.spawn_essential("accept_loop", Arc::clone(&acceptor).run(listener));
     }
 }
 
@@ -84,8 +85,8 @@ impl RawListener {
 
 impl ConnectionServer for RawListener {
     fn spawn(self: Arc<Self>, accepted: Accepted, shutdown: &Shutdown) {
-        let serving = shutdown.abort.clone().run_until_cancelled_owned(self.serve(accepted));
-        shutdown.connections.spawn(serving);
+        let abort = shutdown.abort.clone();
+        shutdown.connections.spawn_for_request_until("raw_connection", abort, self.serve(accepted));
     }
 
     fn rejection(&self, _: SocketAddr) -> Bytes {

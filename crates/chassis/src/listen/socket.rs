@@ -79,10 +79,11 @@ impl HttpSocket {
         }
     }
 
-    fn stream(&self) -> &TcpStream {
+    /// Returns the socket of the operating system, or `None` in a simulation.
+    fn system_socket(&self) -> Option<&TcpStream> {
         match &self.socket {
-            Either::Left(stream) => stream,
-            Either::Right(tls) => tls.socket(),
+            Either::Left(stream) => stream.system(),
+            Either::Right(tls) => Some(tls.socket()),
         }
     }
 
@@ -233,8 +234,10 @@ impl HttpSocket {
 
 impl Drop for HttpSocket {
     fn drop(&mut self) {
-        if self.state.ends_by_close() {
-            let _ = set_socket_linger(self.stream(), Some(Duration::ZERO));
+        if self.state.ends_by_close()
+            && let Some(socket) = self.system_socket()
+        {
+            let _ = set_socket_linger(socket, Some(Duration::ZERO));
         }
     }
 }

@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use mutex::Mutex;
+use runtime::net::TcpStream;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
-use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
 use super::certificate::{self, RevokedSerials};
@@ -21,7 +22,6 @@ use super::server_certificates::{ServerCertificate, ServerCertificates};
 use super::tls_stream::TlsStream;
 use crate::config::{PeerTlsSettings, TlsPolicy, TlsSettings};
 use crate::context::Members;
-use crate::mutex::lock;
 use crate::request_info::CommonName;
 
 /// The first byte of a TLS connection: the record type `handshake` (RFC 8446 §5.1).
@@ -182,20 +182,25 @@ impl ServerTls {
     /// Reloads the files and returns true if they have changed.
     pub(crate) fn reload(&self) -> Result<bool, TlsError> {
         let contents = self.files.read()?;
-        if lock(&self.current).contents == contents {
+        if self.current.lock().contents == contents {
             return Ok(false);
         }
         let loaded = self.files.load(&contents, &self.policy)?;
-        *lock(&self.current) = Version { contents, loaded };
+        *self.current.lock() = Version { contents, loaded };
         Ok(true)
     }
 
     /// Performs the handshake, and checks the client's certificate.
     pub(super) async fn accept(&self, stream: TcpStream) -> Result<Transport, HandshakeError> {
+        let TcpStream::System(stream) = stream else {
+            return Err(io::Error::other("a simulated connection has no TLS").into());
+        };
         let mut first_byte = [0];
         match stream.peek(&mut first_byte).await {
             Ok(0) | Err(_) => return Err(HandshakeError::NoInput),
-            Ok(_) if first_byte != [HANDSHAKE] => return Err(HandshakeError::Plaintext(stream)),
+            Ok(_) if first_byte != [HANDSHAKE] => {
+                return Err(HandshakeError::Plaintext(stream.into()));
+            }
             Ok(_) => (),
         }
         let loaded = self.loaded();
@@ -211,7 +216,7 @@ impl ServerTls {
     }
 
     fn loaded(&self) -> Arc<Loaded> {
-        Arc::clone(&lock(&self.current).loaded)
+        Arc::clone(&self.current.lock().loaded)
     }
 
     /// Names the CA's setting in the error of a client certificate that fails its verification.

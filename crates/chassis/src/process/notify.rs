@@ -2,7 +2,7 @@
 
 use std::os::unix::net::UnixDatagram;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use erased::SortErased as _;
@@ -27,7 +27,7 @@ pub(super) struct StartExtension {
 pub(super) fn extend_start_timeout(socket: &str, health: Health) -> StartExtension {
     let socket = socket.to_owned();
     let (stop, stopped) = mpsc::channel();
-    let thread = thread::spawn(move || {
+    let thread = runtime::spawn_thread("start_extension", move || {
         while stopped.recv_timeout(EXTENSION_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             let state = format!(
                 "EXTEND_TIMEOUT_USEC={}\nSTATUS={}",
@@ -37,7 +37,10 @@ pub(super) fn extend_start_timeout(socket: &str, health: Health) -> StartExtensi
             notify(Some(&socket), &state);
         }
     });
-    StartExtension { stop, thread: Some(thread) }
+    if let Err(error) = &thread {
+        tracing::warn!(%error, "cannot extend systemd's start timeout");
+    }
+    StartExtension { stop, thread: thread.ok() }
 }
 
 impl Drop for StartExtension {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use runtime::Spawn as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use telemetry::metrics::Registry;
@@ -41,8 +42,11 @@ const USAGE: u8 = 2;
 /// Blocking threads are for disk reads and name lookups; more would only queue at the disk.
 const MAX_BLOCKING_THREADS: usize = 64;
 
+/// Time for background tasks to flush after `stop`. Each has at most one batch left.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Runs a service until a signal or a fatal error. The exit code is 0 after a graceful shutdown, 1
-/// if the service failed, and 2 for invalid arguments or settings.
+/// if the service failed or an essential task panicked, and 2 for invalid arguments or settings.
 pub fn run<C, F, Fut>(start: F) -> ExitCode
 where
     C: ServiceConfig,
@@ -269,7 +273,6 @@ impl Launch {
         let outcome = checked.and_then(|()| runtime(&self.info)).and_then(|runtime| {
             let systemd = self.variable("NOTIFY_SOCKET");
             let process = Process { metrics, telemetry: &telemetry, systemd: systemd.as_deref() };
-            runtime.spawn(allocator::purge_periodically());
             let outcome = runtime.block_on(process.run_until_exit(self.info, start));
             // Do not wait for a blocking read from a slow disk.
             runtime.shutdown_timeout(Duration::from_secs(1));
@@ -311,7 +314,8 @@ fn runtime(info: &ServiceInfo) -> Result<Runtime, StartError> {
         .map_err(|error| StartError::with_source("cannot start the async runtime", error))
 }
 
-/// Logs each panic as one line with its location. The affected request gets 500.
+/// Logs each panic as one line with its location. The panic of a request fails that request, and that of
+/// an essential task stops the node.
 fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
@@ -337,6 +341,8 @@ impl Process<'_> {
         let systemd = self.systemd;
         let trace_export = self.telemetry.export_health();
         let start = |context: Context<ServiceInfo>| async move {
+            let purging = allocator::purge_periodically();
+            context.tasks.spawn_until("memory_purge", context.stop.clone(), purging);
             if let Some(trace_export) = trace_export {
                 context.health.watch_trace_export(trace_export);
             }
@@ -344,7 +350,8 @@ impl Process<'_> {
                 systemd.map(|socket| extend_start_timeout(socket, context.health.clone()));
             start(context).await
         };
-        let starting = server::start(info, sockets, Clock::system(), self.metrics.clone(), start);
+        let metrics = self.metrics.clone();
+        let starting = server::start(info, sockets, Clock::system(), metrics, STOP_TIMEOUT, start);
         let mut server = tokio::select! {
             server = starting => server?,
             // Nothing was acknowledged yet, so there is nothing to drain.
@@ -371,9 +378,13 @@ impl Process<'_> {
             server.stop().await;
             return Err(StartError::new(reason));
         }
-        tokio::select! {
-            () = server.drain() => (),
-            () = signals.exit_at_next() => (),
+        let panic = tokio::select! {
+            panic = server.drain() => panic,
+            () = signals.exit_at_next() => None,
+        };
+        if let Some(reason) = panic {
+            tracing::error!(reason, "fatal error during the shutdown");
+            return Err(StartError::new(reason));
         }
         tracing::info!("stopped");
         Ok(())

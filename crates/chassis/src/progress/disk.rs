@@ -1,9 +1,6 @@
 //! The disk probe. It syncs a file of its own, so it also covers an idle node and the files outside
 //! the WAL. The WAL may be on another device, so the probe also checks that its queue moves.
 
-use std::fs::OpenOptions;
-use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +8,7 @@ use rustix::io::Errno;
 use storage::{Stats, Wal};
 
 use super::{Cause, Progress};
+use crate::in_place_file;
 
 /// The probe's file in the data directory. It is never read.
 const FILE: &str = "disk-probe";
@@ -35,8 +33,9 @@ impl Progress {
             let path = data_dir.join(FILE);
             let queue_check = queue.observe(&wal.stats());
             async move {
-                let written = erased::spawn_blocking(move || probe_file(&path)).await;
-                // The task itself fails only when the runtime shuts down.
+                let written =
+                    runtime::spawn_blocking("disk_probe_write", move || probe_file(&path)).await;
+                // The task itself fails only when the node stops.
                 if let Ok(Err(reason)) = written {
                     return Err(reason);
                 }
@@ -48,12 +47,7 @@ impl Progress {
 }
 
 fn probe_file(path: &Path) -> Result<(), String> {
-    let write = || -> io::Result<()> {
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        file.write_all_at(b"\n", 0)?;
-        file.sync_data()
-    };
-    match write() {
+    match in_place_file::overwrite(path, b"\n").and_then(|file| file.sync_data()) {
         Err(error) if Errno::from_io_error(&error).is_some_and(|errno| FAULTS.contains(&errno)) => {
             Err(format!("cannot write to the data directory: {error}"))
         }

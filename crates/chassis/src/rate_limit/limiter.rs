@@ -9,7 +9,6 @@ use tokio_util::sync::CancellationToken;
 use super::accounts::Account;
 use super::identity::{Identity, Kind};
 use super::{RateLimits, State};
-use crate::mutex::lock;
 use crate::problem::Problem;
 
 /// The `client` label of the clients that the file does not name, whose number has no bound.
@@ -85,7 +84,7 @@ impl RateLimiter {
             return None;
         }
         // The token is read first, so that a reload during this call also ends the pause.
-        let interrupt = lock(&self.limits.0.state).interrupt.clone();
+        let interrupt = self.limits.0.state.lock().interrupt.clone();
         let excess = self.with_account(|account, now| {
             let excess =
                 |resource: &Resource| Excess::new(account, *resource, account.debt(*resource, now));
@@ -158,14 +157,14 @@ impl RateLimiter {
         if !self.is_enabled() {
             return None;
         }
-        let mut state = lock(&self.limits.0.state);
+        let mut state = self.limits.0.state.lock();
         let State { policy, accounts, .. } = &mut *state;
         let now = self.limits.0.clock.now();
         action(accounts.open(policy, &self.identity, now)?, now)
     }
 
     fn report(&self, resource: Resource, action: &'static str) {
-        let is_named = lock(&self.limits.0.state).policy.named_limit(&self.identity).is_some();
+        let is_named = self.limits.0.state.lock().policy.named_limit(&self.identity).is_some();
         let name = if is_named { &*self.identity.name } else { OTHER_CLIENTS };
         let client = utf8_percent_encode(name, ESCAPED).to_string();
         let labels = [self.identity.kind.as_str(), &client, resource.as_str(), action];

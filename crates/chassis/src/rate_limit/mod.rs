@@ -23,16 +23,16 @@ mod request_meter;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::Request;
 use http::request::Parts;
+use mutex::Mutex;
 use telemetry::metrics::{Counter, Family, Registry};
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::Caller;
 use crate::clock::Clock;
-use crate::mutex::lock;
 use crate::request_info::{self, CommonName};
 use accounts::Accounts;
 use identity::{Identity, Kind};
@@ -92,7 +92,7 @@ impl RateLimits {
 
     /// Applies `policy` and frees the state of idle clients. Returns true if the policy has changed.
     pub(crate) fn update(&self, policy: Policy) -> bool {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.accounts.remove_idle(self.0.clock.now());
         if state.policy == policy {
             return false;

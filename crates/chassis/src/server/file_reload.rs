@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 
 use crate::config::ServiceInfo;
 use crate::context::Context;
@@ -22,7 +22,7 @@ pub(super) fn spawn(
     let reloading = async move {
         while !matches!(tokio::time::timeout(RELOAD_INTERVAL, requests.changed()).await, Ok(Err(_)))
         {
-            match erased::spawn_blocking(reload.clone()).await {
+            match runtime::spawn_blocking("file_reload_read", reload.clone()).await {
                 Ok(Ok(true)) => tracing::info!(file, "reloaded a changed file"),
                 Ok(Err(error)) => {
                     let error = chain(&error);
@@ -32,8 +32,5 @@ pub(super) fn spawn(
             }
         }
     };
-    let stop = context.stop.clone();
-    context.tasks.spawn_erased(async move {
-        stop.run_until_cancelled(reloading).await;
-    });
+    context.tasks.spawn_until("file_reload", context.stop.clone(), reloading);
 }

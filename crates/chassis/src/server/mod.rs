@@ -3,16 +3,20 @@
 mod apps;
 mod credentials;
 mod file_reload;
+mod node_tasks;
 pub(crate) mod registration;
 mod sockets;
 
-use std::sync::atomic::Ordering;
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
 use client::etcd::Registration;
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use runtime::Owner;
 use telemetry::ServerLayer;
 use telemetry::metrics::Registry;
 use tokio::sync::{mpsc, watch};
@@ -28,38 +32,40 @@ use crate::error_formats::ErrorFormats;
 use crate::health::{Check, Health};
 use crate::layers::LOOKUP;
 use crate::limit_overrides::LimitOverrides;
-use crate::listen::{ProxyProtocol, Shutdown};
+use crate::listen::ProxyProtocol;
 use crate::options::Operations;
 use crate::progress::Progress;
 use crate::rate_limit::RateLimits;
 use crate::start_error::StartError;
 use apps::AppBuilder;
 pub(crate) use credentials::ClientTls;
+use node_tasks::NodeTasks;
 use sockets::Socket;
 pub(crate) use sockets::{Sockets, cannot_listen};
-
-/// Time for background tasks to flush after `stop`. Each has at most one batch left.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for a proxy to end the calls that outlast the drain.
 const ENDING_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) struct Server {
     pub(crate) context: Context<ServiceInfo>,
-    /// Resolves with the cause of a fatal error.
+    /// Resolves with the cause of a fatal error, or with the panic of an essential task.
     pub(crate) failed: BoxFuture<'static, String>,
     accepting: Check,
-    shutdown: Shutdown,
+    tasks: NodeTasks,
     pub(crate) has_peer_listener: bool,
     _registration: Option<Registration>,
 }
 
 /// Starts the server. It serves probes immediately, and the service's routes once `start` returns.
+///
+/// A panic fails the start, and a failed start stops the tasks that it has started. `stop_timeout`
+/// limits the wait for the tasks, here and in [`Server::stop`].
 pub(crate) async fn start<F, Fut>(
     config: ServiceInfo,
     sockets: Sockets,
     clock: Clock,
     metrics: Registry,
+    stop_timeout: Duration,
     start: F,
 ) -> Result<Server, StartError>
 where
@@ -67,11 +73,45 @@ where
     Fut: Future<Output = Result<Service, StartError>>,
 {
     telemetry::register_client_metrics(&metrics);
-    let (peer_router, mut opened) = mpsc::channel(1);
+    let (peer_router, opened) = mpsc::channel(1);
     let context = context(config, &sockets, clock, metrics, peer_router)?;
+    let tasks = NodeTasks::new(&context, stop_timeout);
+    // Boxed, or the future of every caller would contain that of the service's start function.
+    let starting = Box::pin(start_service(context, tasks.clone(), sockets, opened, start));
+    let outcome = tokio::select! {
+        biased;
+        reason = tasks.owner.failed() => Err(StartError::new(reason)),
+        outcome = tasks.owner.scope(AssertUnwindSafe(starting).catch_unwind()) => {
+            outcome.unwrap_or_else(|panic| Err(startup_panic(panic.as_ref())))
+        }
+    };
+    if outcome.is_err() {
+        tasks.stop(Box::new(())).await;
+    }
+    outcome
+}
+
+fn startup_panic(panic: &(dyn Any + Send)) -> StartError {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let message = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message");
+    StartError::new(format!("the startup panicked: {message}"))
+}
+
+/// Starts the listeners and the service. `opened` receives the router of the [`PeerGate`].
+async fn start_service<F, Fut>(
+    context: Context<ServiceInfo>,
+    tasks: NodeTasks,
+    sockets: Sockets,
+    mut opened: mpsc::Receiver<Router>,
+    start: F,
+) -> Result<Server, StartError>
+where
+    F: FnOnce(Context<ServiceInfo>) -> Fut,
+    Fut: Future<Output = Result<Service, StartError>>,
+{
     let started = context.health.check("started", "the service is starting");
     let accepting = context.health.check("accepting", "the service is starting");
-    let shutdown = Shutdown::within(context.drain_period());
+    let shutdown = tasks.listeners.clone();
     // All listeners share the layer, because a metric can be registered only once.
     let layer = ServerLayer::new(&context.metrics, LOOKUP);
     let authenticator = credentials::authenticator(&context)?;
@@ -95,19 +135,11 @@ where
     tokio::pin!(starting);
     // A service may open its peer listener before it has started, because its start can need its peers.
     let service = loop {
-        let outcome = tokio::select! {
-            outcome = &mut starting => outcome.map(Some),
+        tokio::select! {
+            service = &mut starting => break service?,
             Some(router) = opened.recv(), if peer_socket.is_some() => {
                 let socket = peer_socket.take().expect("the select guard checked it");
-                serve_peers(router, socket).map(|()| None)
-            }
-        };
-        match outcome {
-            Ok(Some(service)) => break service,
-            Ok(None) => (),
-            Err(error) => {
-                shutdown.graceful.cancel();
-                return Err(error);
+                serve_peers(router, socket)?;
             }
         }
     };
@@ -128,14 +160,17 @@ where
     started.pass();
     accepting.pass();
     let registration = registration::register(&context)?;
-    Ok(Server {
-        context,
-        failed: service.failed,
-        accepting,
-        shutdown,
-        has_peer_listener,
-        _registration: registration,
-    })
+    let failed = first_failure(tasks.owner.clone(), service.failed).boxed();
+    Ok(Server { context, failed, accepting, tasks, has_peer_listener, _registration: registration })
+}
+
+/// Prefers the panic, because it names the task and can be the cause of the service's failure.
+async fn first_failure(owner: Owner, service_failed: BoxFuture<'static, String>) -> String {
+    tokio::select! {
+        biased;
+        reason = owner.failed() => reason,
+        reason = service_failed => reason,
+    }
 }
 
 fn context(
@@ -191,55 +226,45 @@ fn context(
 }
 
 impl Server {
-    /// Closes the listeners and ends long polls and SSE streams.
-    fn start_draining(&self) {
-        self.shutdown.graceful.cancel();
-        self.shutdown.closing.store(true, Ordering::Relaxed);
-        self.context.draining.cancel();
-        self.shutdown.connections.close();
-    }
-
-    /// Shuts down gracefully, within the drain timeout.
+    /// Shuts down gracefully, within the drain timeout. Returns the panic of an essential task, which
+    /// also ends the drain early.
     ///
     /// Readiness fails first, so that load balancers stop sending requests. Then the listeners
     /// close and long polls and SSE streams end. Requests in flight finish, and background tasks
     /// flush.
-    pub(crate) async fn drain(self) {
-        let drain = self.context.config.base.drain.clone();
+    pub(crate) async fn drain(self) -> Option<String> {
         self.accepting.fail("the node is shutting down");
-        self.context.drain_period().announced.cancel();
-        tokio::time::sleep(Duration::from_millis(drain.delay_ms)).await;
-        self.start_draining();
-        let timeout = Duration::from_secs(drain.timeout_seconds);
-        if tokio::time::timeout(timeout, self.shutdown.connections.wait()).await.is_err() {
-            let remaining = self.shutdown.connections.len();
-            tracing::warn!(connections = remaining, "drain timeout expired; closing connections");
-            if self.context.config.is_proxy {
-                self.context.drain_period().expired.cancel();
-                let _ =
-                    tokio::time::timeout(ENDING_TIMEOUT, self.shutdown.connections.wait()).await;
-            }
+        let owner = self.tasks.owner.clone();
+        tokio::select! {
+            biased;
+            () = owner.scope(drain_connections(&self.context, &self.tasks)) => (),
+            _ = owner.failed() => (),
         }
         self.stop().await;
+        owner.failure()
     }
 
-    /// Closes all connections immediately and waits for background tasks to flush.
+    /// Closes all connections immediately, drops everything that the server holds, and waits for
+    /// background tasks to flush.
     pub(crate) async fn stop(self) {
-        self.start_draining();
-        self.shutdown.abort.cancel();
-        self.context.stop.cancel();
-        self.context.tasks.close();
-        // Requests keep the service's resources, such as its WAL, open until their connections
-        // close.
-        let ended = async {
-            self.shutdown.connections.wait().await;
-            self.context.tasks.wait().await;
-        };
-        if tokio::time::timeout(FLUSH_TIMEOUT, ended).await.is_err() {
-            tracing::warn!(
-                tasks = self.context.tasks.len(),
-                "background tasks did not stop in time"
-            );
+        let tasks = self.tasks.clone();
+        tasks.stop(Box::new(self)).await;
+    }
+}
+
+async fn drain_connections(context: &Context<ServiceInfo>, tasks: &NodeTasks) {
+    let drain = &context.config.base.drain;
+    let connections = &tasks.listeners.connections;
+    context.drain_period().announced.cancel();
+    tokio::time::sleep(Duration::from_millis(drain.delay_ms)).await;
+    tasks.start_draining();
+    let timeout = Duration::from_secs(drain.timeout_seconds);
+    if tokio::time::timeout(timeout, connections.wait()).await.is_err() {
+        let remaining = connections.len();
+        tracing::warn!(connections = remaining, "drain timeout expired; closing connections");
+        if context.config.is_proxy {
+            context.drain_period().expired.cancel();
+            let _ = tokio::time::timeout(ENDING_TIMEOUT, connections.wait()).await;
         }
     }
 }

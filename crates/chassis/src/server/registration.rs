@@ -10,8 +10,8 @@ use std::sync::Arc;
 use api::coordinator::InstanceValue;
 use client::etcd::{Credentials, Etcd, Registration, RegistrationConfig};
 use client::{TlsConfig, Url};
-use erased::SpawnErased as _;
 use http::HeaderValue;
+use runtime::Spawn as _;
 
 use crate::config::facade::Facade as _;
 use crate::config::{Coordinator, CoordinatorSettings, Purpose, ServiceInfo};
@@ -64,7 +64,7 @@ pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registra
     };
     report_rejection(&registration, context);
     let withdraw = withdraw_while_stalled(registration.clone(), context.progress().clone());
-    tasks.spawn_until(context.draining.clone(), withdraw);
+    tasks.spawn_until("registration_withdrawal", context.draining.clone(), withdraw);
     Ok(Some(registration))
 }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tokio::net::TcpListener;
+use runtime::net::TcpListener;
 
 use crate::config::{Endpoint, Purpose};
 use crate::start_error::StartError;

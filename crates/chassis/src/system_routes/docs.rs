@@ -57,7 +57,7 @@ pub(super) async fn asset(
         return Ok((common, [(header::CONTENT_ENCODING, "gzip")], gzipped).into_response());
     }
     // Takes milliseconds, which is too long for a worker thread.
-    let inflating = erased::spawn_blocking(move || {
+    let inflating = runtime::spawn_blocking("docs_inflation", move || {
         let mut plain = Vec::new();
         GzDecoder::new(gzipped).read_to_end(&mut plain).map(|_| plain)
     });

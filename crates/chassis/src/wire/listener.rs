@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
+use runtime::Spawn as _;
 use tokio::net::TcpListener;
 use tokio_util::either::Either;
 
@@ -163,6 +163,7 @@ impl<P: Protocol> Listener<P> {
             ..Shutdown::within(context.drain_period())
         };
         let limits = &context.listeners().limits;
+        let sockets = sockets.into_iter().map(Into::into).collect();
         listen::raw::spawn_plain(&context.tasks, sockets, handler, limits, log, shutdown);
     }
 
@@ -178,7 +179,7 @@ impl<P: Protocol> Listener<P> {
         let server = Arc::new(Server { listener: self, settings: Arc::new(settings) });
         let weak = WeakServer(Arc::downgrade(&server));
         let stop = context.stop.clone();
-        context.tasks.spawn_erased(async move {
+        context.tasks.spawn_essential("wire_server", async move {
             stop.cancelled().await;
             drop(server);
         });

@@ -1,17 +1,17 @@
 //! Messages that other tasks send to a connection without waiting for it.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use mutex::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::CloseReason;
 use super::push_chunks::PushChunks;
 use super::reply::Encoded;
 use crate::budget::{Charge, SMALL_BYTES, Tier};
-use crate::mutex::lock;
 
 /// The backlog from which a client may use only the part of the memory budget for large bodies. Clients
 /// that have stopped reading are thus closed before those that have only received a burst.
@@ -119,7 +119,7 @@ impl Pusher {
         loop {
             let drained = self.0.drained.notified();
             {
-                let mut state = lock(&self.0.state);
+                let mut state = self.0.state.lock();
                 if state.closed.is_some() || state.backlog() <= bytes {
                     return;
                 }
@@ -133,7 +133,7 @@ impl Pusher {
 impl Shared {
     #[inline]
     fn lock(&self) -> PushBuffer<'_> {
-        PushBuffer { shared: self, state: lock(&self.state) }
+        PushBuffer { shared: self, state: self.state.lock() }
     }
 }
 
@@ -220,7 +220,7 @@ impl PushQueue {
     /// Waits until a message may have been pushed. It is cancel-safe.
     pub(super) async fn changed(&self) {
         poll_fn(|cx| {
-            let mut state = lock(&self.0.state);
+            let mut state = self.0.state.lock();
             if std::mem::take(&mut state.is_changed) {
                 return Poll::Ready(());
             }
@@ -232,11 +232,11 @@ impl PushQueue {
 
     /// Fails if the queue has overflowed.
     pub(super) fn check(&self) -> Result<(), CloseReason> {
-        lock(&self.0.state).closed.map_or(Ok(()), Err)
+        self.0.state.lock().closed.map_or(Ok(()), Err)
     }
 
     pub(super) fn take_messages(&self) -> Result<Encoded, CloseReason> {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.is_changed = false;
         match state.closed {
             Some(reason) => Err(reason),
@@ -246,7 +246,7 @@ impl PushQueue {
 
     /// Records the bytes that the connection has yet to write, and resumes the publishers that wait.
     pub(super) fn record_output(&self, bytes: usize) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.output_bytes = bytes;
         let backlog = state.backlog();
         let is_drained = state.awaited_backlog.take_if(|awaited| backlog <= *awaited).is_some();

@@ -1,7 +1,7 @@
 //! The socket of a connection, split so that it can read and write at the same time.
 
+use runtime::net::TcpStream;
 use tokio::io::{ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
 use crate::raw_handler::RawStream;

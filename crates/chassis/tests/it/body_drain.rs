@@ -9,6 +9,7 @@ use crate::running;
 const SIZES: [usize; 8] = [0, 1, 1_000, 16 * 1024, 65_536, 65_537, 300_000, 9_000_000];
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the task belongs to the test")]
 async fn pooled_client_never_reuses_closing_connection() {
     let server = running(|_| ()).await;
     let client = Client::builder().http1_only().build().unwrap();

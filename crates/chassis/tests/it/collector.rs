@@ -35,6 +35,7 @@ struct Shared {
 }
 
 impl Collector {
+    #[expect(clippy::disallowed_methods, reason = "the task belongs to the test")]
     pub(crate) async fn start(behavior: Behavior) -> Self {
         let state = Shared { behavior, exported: Arc::default() };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -12,6 +12,7 @@ use crate::running;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the task belongs to the test")]
 async fn readiness_fails_before_listener_closes() {
     let server = running(|base| base.drain.delay_ms = 60_000).await;
     let url = server.url.clone();
@@ -28,6 +29,7 @@ async fn readiness_fails_before_listener_closes() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the task belongs to the test")]
 async fn drain_completes_open_streams_and_long_polls() {
     let server = running(|_| ()).await;
     let url = server.url.clone();

@@ -42,6 +42,8 @@ mod service;
 #[cfg(test)]
 mod system_routes;
 #[cfg(test)]
+mod tasks;
+#[cfg(test)]
 mod tls;
 #[cfg(test)]
 mod tls_policy;

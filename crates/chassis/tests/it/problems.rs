@@ -102,6 +102,7 @@ async fn timeout_is_deadline_exceeded_for_reads_and_indeterminate_for_writes() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the task belongs to the test")]
 async fn overloaded_server_sheds_requests_but_stays_live() {
     let server = running(|base| base.limits.max_in_flight = 1).await;
     let client = Client::new();

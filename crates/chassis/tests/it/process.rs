@@ -10,6 +10,7 @@ use crate::tls::certificate;
 use crate::trial::{Trial, command, with_files};
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the task belongs to the test")]
 async fn sigterm_stops_process_with_open_streams_and_polls() {
     let trial = Trial::start(command()).await;
     let client = Client::new();
@@ -48,6 +49,7 @@ async fn with_timeout(wait: impl Future<Output = ()>) {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the task belongs to the test")]
 async fn second_signal_exits_immediately() {
     let mut command = command();
     command.args(["--set", "drain.timeout_seconds=3600"]);

@@ -14,6 +14,7 @@ use chassis::extract::{Body, Json, JsonBytes, Path, Query};
 use chassis::problem::Problem;
 use chassis::{Context, Service, ServiceConfig, StartError};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use runtime::Spawn as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -62,6 +63,9 @@ pub(crate) async fn start(context: Context<Config>) -> Result<Service, StartErro
         .route("/page", get(|Query(page): Query<Page>| async move { Json(page.limit) }))
         .route("/items/{id}", get(|Path(id): Path<u64>| async move { Json(id) }))
         .route("/panic", get(panics))
+        .route("/panic/request-tasks", post(panic_in_request_tasks))
+        .route("/panic/essential", post(panic_in_essential_task))
+        .route("/panic/drain", post(panic_during_drain))
         .route("/slow", get(slow).post(slow))
         .route("/poll", get(poll))
         .route("/events", get(events))
@@ -139,6 +143,26 @@ async fn sum(Json(sum): Json<Sum>) -> Json<u32> {
 
 async fn panics() -> &'static str {
     panic!("the secret is hunter2")
+}
+
+/// Returns true for each task of this request that has panicked.
+async fn panic_in_request_tasks(State(Trial { context, .. }): State<Trial>) -> Json<[bool; 3]> {
+    let task = context.tasks.spawn_for_request("doomed", async { panic!("injected") }).await;
+    let subtask = runtime::spawn::<()>("doomed", async { panic!("injected") }).await;
+    let blocking = runtime::spawn_blocking::<()>("doomed", || panic!("injected")).await;
+    Json([task, subtask, blocking].map(|outcome| outcome.is_err_and(|error| error.is_panic())))
+}
+
+async fn panic_in_essential_task(State(Trial { context, .. }): State<Trial>) {
+    context.tasks.spawn_essential("doomed", async { panic!("injected") });
+}
+
+async fn panic_during_drain(State(Trial { context, .. }): State<Trial>) {
+    let draining = context.draining.clone();
+    context.tasks.spawn_essential("doomed", async move {
+        draining.cancelled().await;
+        panic!("injected");
+    });
 }
 
 async fn slow() -> &'static str {

@@ -18,6 +18,7 @@ async fn get(url: &str, path: &str) -> (StatusCode, String) {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the task belongs to the test")]
 async fn starting_service_is_live_but_not_ready() {
     let (sender, listen) = oneshot::channel();
     let resume = Arc::new(Notify::new());

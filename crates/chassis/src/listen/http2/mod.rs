@@ -30,7 +30,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper::server::conn::http2::{Builder, Connection};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
+use runtime::Executor;
 use tower::BoxError;
 
 use super::connection_state::ConnectionState;
@@ -44,14 +45,14 @@ use socket::{SharedSocket, Wakeup};
 /// The interval of keepalive pings, which is also their timeout.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(20);
 
-type HyperConnection<S> = Connection<TokioIo<SharedSocket>, ReplayService<S>, TokioExecutor>;
+type HyperConnection<S> = Connection<TokioIo<SharedSocket>, ReplayService<S>, Executor>;
 
 pub(super) struct Http2Connection<'a, S: HttpService> {
     /// `None` while the connection is parked.
     hyper: Option<Pin<Box<HyperConnection<S>>>>,
     socket: SharedSocket,
     service: Arc<S>,
-    builder: &'a Builder<TokioExecutor>,
+    builder: &'a Builder<Executor>,
     state: &'a Arc<ConnectionState>,
     is_closing: bool,
     has_ping_timed_out: bool,

@@ -2,17 +2,17 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
+use mutex::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::frame;
 use super::replay::Replay;
 use super::session::Session;
 use crate::listen::socket::HttpSocket;
-use crate::mutex::lock;
 
 const PING_PAYLOAD: &[u8; 8] = b"isparked";
 
@@ -34,7 +34,7 @@ impl SharedSocket {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, RecordingSocket> {
-        lock(&self.0)
+        self.0.lock()
     }
 }
 

@@ -55,7 +55,7 @@ async fn connect(parking: Parking) -> (Server<impl HttpService>, TcpStream) {
     accepted.set_nodelay(true).unwrap();
     let state: &Arc<ConnectionState> = Box::leak(Box::default());
     let rejections = Arc::new(Rejections::new(&Settings::for_tests(), 1024));
-    let socket = HttpSocket::new(Either::Left(accepted), Arc::clone(state), rejections);
+    let socket = HttpSocket::new(Either::Left(accepted.into()), Arc::clone(state), rejections);
     let (unread, unread_bodies) = mpsc::channel();
     let unread = &*Box::leak(Box::new(unread));
     let echo = service_fn(move |request: Request<Incoming>| async move {
@@ -69,7 +69,7 @@ async fn connect(parking: Parking) -> (Server<impl HttpService>, TcpStream) {
         *response.headers_mut() = parts.headers;
         Ok(response)
     });
-    let mut http2 = Builder::new(TokioExecutor::new());
+    let mut http2 = Builder::new(Executor::SERVER);
     http2.max_header_list_size(64 * 1024).initial_connection_window_size(200_000);
     let builders = Builders {
         http1: hyper::server::conn::http1::Builder::new(),
@@ -227,7 +227,7 @@ proptest! {
                 .initial_window_size(stream_window);
             let (client, mut connection) = client.handshake(socket).await.unwrap();
             let mut pings = connection.ping_pong().unwrap();
-            runtime.spawn(connection);
+            runtime::spawn("client_connection", connection);
             for round in &rounds {
                 let exchanges = round.iter().map(|exchange| exchange.check(client.clone()));
                 server.serve(futures_util::future::join_all(exchanges)).await;

@@ -83,6 +83,10 @@ impl Observer {
             let Some(reason) = reason.filter(|line| is_error && line.contains(": ")) else {
                 self.fail(member, &format!("exited without an error message ({status})"));
             };
+            // A service reports the panic of its startup or of an essential task as an error.
+            if reason.contains(" panicked: ") {
+                self.fail(member, "panicked");
+            }
             advice::assert_safe(member.name(), &log);
             return Observation::Rejected(Outcome::Stopped(reason.to_owned()));
         }
