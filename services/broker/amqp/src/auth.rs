@@ -3,7 +3,6 @@
 //! A connection may do everything with its own queues: those that are exclusive to it, and those that
 //! the broker has named for it. The latter lie outside the prefixes of most tokens.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use amqp::{Exception, ReplyCode};

@@ -32,6 +32,8 @@ use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
 use crate::trace::{LateLookups, MessageTracer};
 
+pub use storage::internal::disk_space;
+
 /// Maximum time to wait for this broker to apply a catalog revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a long poll outlasts a stall. Its group may still work and have messages.

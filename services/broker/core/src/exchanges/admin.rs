@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use messaging::catalog::{Catalog, Changed};
 use messaging::ids::Name;
 use messaging::routing::{
-    self, Binding, Deletion, Destination, Exchange, ExchangeSpec, RoutingCommand, RoutingError,
+    Binding, Deletion, Destination, Exchange, ExchangeSpec, RoutingCommand, RoutingError,
 };
 use raft_node::ProposeError;
 

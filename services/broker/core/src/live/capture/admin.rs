@@ -3,7 +3,7 @@
 use api::problem::Code;
 use chassis::problem::Problem;
 use futures_util::future::BoxFuture;
-use messaging::capture::{self, CaptureCommand, CaptureTarget};
+use messaging::capture::{CaptureCommand, CaptureTarget};
 use messaging::catalog::{Catalog, Changed};
 
 use super::Captures;

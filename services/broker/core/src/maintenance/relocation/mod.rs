@@ -12,7 +12,7 @@ use chassis::jobs::Job;
 use chassis::operation_span::OperationSpan;
 use erased::join_all;
 use messaging::ids::{Millis, Name};
-use messaging::relocation::{self, Candidates, DiskSpace, MessageStore, Pass, Relocation};
+use messaging::relocation::{Candidates, DiskSpace, MessageStore, Pass, Relocation};
 use mutex::Mutex;
 use telemetry::metrics::{Counter, Registry};
 use tokio::sync::Semaphore;

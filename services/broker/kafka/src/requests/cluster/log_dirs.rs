@@ -28,7 +28,7 @@ impl Client {
         }
         let data_dir = &self.server.data_dir;
         let mut result = DescribeLogDirsResult::default().log_dir(data_dir.display().to_string());
-        if let Ok(disk) = storage::internal::disk_space(data_dir) {
+        if let Ok(disk) = broker_core::node::disk_space(data_dir) {
             result.total_bytes = disk.total.try_into().unwrap_or(i64::MAX);
             result.usable_bytes = disk.available.try_into().unwrap_or(i64::MAX);
         }
