@@ -33,7 +33,6 @@ pub mod inspect;
 mod key_type;
 mod keyspace;
 mod murmur;
-mod mutex;
 mod number;
 mod pubsub;
 mod rdb;

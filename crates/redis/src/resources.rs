@@ -1,12 +1,13 @@
 //! The resources of a node that commands use besides its store: a clock, `SCAN` cursors and random
 //! numbers.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use mutex::Mutex;
+
 use crate::cursors::CursorTable;
-use crate::mutex::lock;
 use crate::pubsub::PubSub;
 
 /// `TIME` follows a clock that is set back by this much or more, instead of standing nearly still.
@@ -58,7 +59,7 @@ impl Resources {
     /// Returns `clock_us`, or the next microsecond that this node has not reported yet. Rate limiters
     /// use the time as the member of a sorted set, where equal times would count once.
     pub(crate) fn unique_time_us(&self, clock_us: u64) -> u64 {
-        let mut last_us = lock(&self.last_time_us);
+        let mut last_us = self.last_time_us.lock();
         let is_set_back = last_us.saturating_sub(clock_us) >= CLOCK_STEP_US;
         *last_us = if is_set_back { clock_us } else { clock_us.max(*last_us + 1) };
         *last_us

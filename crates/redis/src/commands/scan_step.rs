@@ -14,7 +14,6 @@ use crate::cursors::{Cursor, OFFSET_BITS, Pass, Progress};
 use crate::error::Result;
 use crate::keyspace::Page;
 use crate::murmur;
-use crate::mutex::lock;
 use crate::reply::check_size;
 use crate::resources::Resources;
 
@@ -63,7 +62,7 @@ pub(super) fn step(
     if pass == Pass::ByHash {
         return step_by_hash(source, offset);
     }
-    let progress = lock(&resources.cursors).resume(offset);
+    let progress = resources.cursors.lock().resume(offset);
     match progress {
         Some(progress) if progress.recent_records <= MAX_RECENT_RECORDS => {
             step_by_name(source, resources, pass, &progress, count)
@@ -101,7 +100,7 @@ fn step_by_name(
     // The table counts only the bytes of the name, which may be part of a larger buffer.
     let after = Some(Bytes::copy_from_slice(&last_name));
     let next = Progress { after, started_at: progress.started_at, recent_records };
-    let offset = lock(&resources.cursors).open(next);
+    let offset = resources.cursors.lock().open(next);
     Ok(Step { next_cursor: Cursor { pass, offset }.encode(), records })
 }
 

@@ -1,15 +1,15 @@
 //! The subscribers of one node, and the fan-out of a message to them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use mutex::Mutex;
 
 use super::{EventFlags, Message, MessageKind, PubSubUpdate, Selector, Subscription};
 use crate::access::{Access, Context};
 use crate::glob;
-use crate::mutex::lock;
 use crate::reply::Protocol;
 
 /// The part of a subscriber that a delivery needs. Each of its subscriptions has a copy, which saves a
@@ -116,7 +116,7 @@ impl PubSub {
         update: &PubSubUpdate,
         send: impl Fn(Bytes) -> bool + Send + Sync + 'static,
     ) {
-        let Registry { subscribers, tables } = &mut *lock(&self.registry);
+        let Registry { subscribers, tables } = &mut *self.registry.lock();
         if update.added.is_empty() && !subscribers.contains_key(&id) {
             return;
         }
@@ -137,7 +137,7 @@ impl PubSub {
 
     /// Removes the subscriptions that the connection `id` has ended.
     pub fn unsubscribe(&self, id: u64, update: &PubSubUpdate) {
-        let mut registry = lock(&self.registry);
+        let mut registry = self.registry.lock();
         let Some(mut subscriber) = registry.subscribers.remove(&id) else { return };
         for subscription in &update.removed {
             subscriber.subscriptions.remove(subscription);
@@ -150,7 +150,7 @@ impl PubSub {
 
     /// Removes all subscriptions of the connection `id`.
     pub fn remove(&self, id: u64) {
-        let mut registry = lock(&self.registry);
+        let mut registry = self.registry.lock();
         let Some(subscriber) = registry.subscribers.remove(&id) else { return };
         for subscription in &subscriber.subscriptions {
             registry.remove_from_table(id, subscription);
@@ -160,7 +160,7 @@ impl PubSub {
     /// Queues `messages` for their subscribers, in order. The subscribers of one channel or pattern
     /// share one encoding per version of the protocol.
     pub fn deliver(&self, messages: &[Message]) -> Delivery {
-        let registry = lock(&self.registry);
+        let registry = self.registry.lock();
         let mut delivery = Delivery::default();
         for message in messages {
             for (pattern, receivers) in registry.matches(message) {
@@ -181,7 +181,7 @@ impl PubSub {
 
     #[must_use]
     pub fn counts(&self) -> PubSubCounts {
-        let registry = lock(&self.registry);
+        let registry = self.registry.lock();
         PubSubCounts {
             subscribers: registry.subscribers.len() as u64,
             channels: registry.table(Selector::Channel).len() as u64,
@@ -192,12 +192,12 @@ impl PubSub {
 
     /// Returns the number of subscriptions that would receive `message` now.
     pub(crate) fn count_receivers(&self, message: &Message) -> usize {
-        let registry = lock(&self.registry);
+        let registry = self.registry.lock();
         registry.matches(message).map(|(_, receivers)| permitted(receivers, message).count()).sum()
     }
 
     pub(crate) fn count_subscribers(&self, selector: Selector, channel: &[u8]) -> usize {
-        lock(&self.registry).table(selector).get(channel).map_or(0, Receivers::len)
+        self.registry.lock().table(selector).get(channel).map_or(0, Receivers::len)
     }
 
     /// Returns the channels or patterns that have subscribers, as far as `access` may see them.
@@ -206,6 +206,6 @@ impl PubSub {
             Selector::Pattern => access.covers_pattern(name),
             Selector::Channel | Selector::ShardChannel => access.covers_channel(name),
         };
-        lock(&self.registry).table(selector).keys().filter(is_visible).cloned().collect()
+        self.registry.lock().table(selector).keys().filter(is_visible).cloned().collect()
     }
 }

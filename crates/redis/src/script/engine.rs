@@ -1,10 +1,11 @@
 //! Runs the script commands, with a node's interpreters and its cache of scripts.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mutex::Mutex;
 
 use super::Action;
 use super::cache::{ScriptCache, normalize_hash, sha1};
@@ -17,7 +18,6 @@ use crate::arguments::{Arguments, Keyword};
 use crate::commands::scan::is_flush_mode;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
-use crate::mutex::lock;
 use crate::number::integer;
 use crate::reply::Reply;
 
@@ -59,7 +59,7 @@ impl ScriptEngine {
             check_len(text_or_hash)?;
             return Ok(text_or_hash.clone());
         }
-        let text = lock(&self.cache).get(&normalize_hash(text_or_hash)).cloned();
+        let text = self.cache.lock().get(&normalize_hash(text_or_hash)).cloned();
         text.ok_or_else(|| Error::new("NOSCRIPT No matching script. Please use EVAL."))
     }
 
@@ -111,7 +111,7 @@ impl ScriptEngine {
     }
 
     fn with_interpreter<T>(&self, work: impl FnOnce(&mut Interpreter) -> Result<T>) -> Result<T> {
-        let idle = lock(&self.idle_interpreters).pop();
+        let idle = self.idle_interpreters.lock().pop();
         let mut interpreter = match idle {
             Some(interpreter) => interpreter,
             None => Interpreter::new()?,
@@ -122,7 +122,7 @@ impl ScriptEngine {
         };
         // A failed allocation can leave a table half resized, so no other script gets that state.
         if !result.as_ref().is_err_and(|error| *error == out_of_memory()) {
-            lock(&self.idle_interpreters).push(interpreter);
+            self.idle_interpreters.lock().push(interpreter);
         }
         result
     }
@@ -149,15 +149,15 @@ impl ScriptEngine {
     }
 
     fn flush(&self) -> Reply {
-        *lock(&self.cache) = ScriptCache::default();
+        *self.cache.lock() = ScriptCache::default();
         // The interpreters are freed after the lock is released.
-        let interpreters = std::mem::take(&mut *lock(&self.idle_interpreters));
+        let interpreters = std::mem::take(&mut *self.idle_interpreters.lock());
         drop(interpreters);
         Reply::OK
     }
 
     fn is_cached(&self, hash: &str) -> bool {
-        lock(&self.cache).get(hash).is_some()
+        self.cache.lock().get(hash).is_some()
     }
 
     /// Compiles and caches a script, and returns its hash.
@@ -167,7 +167,7 @@ impl ScriptEngine {
         if !self.is_cached(&hash) {
             let code = shebang::parse(text)?.code;
             self.with_interpreter(|interpreter| interpreter.compile(&hash, code).map(drop))?;
-            lock(&self.cache).insert(hash.clone(), text.clone());
+            self.cache.lock().insert(hash.clone(), text.clone());
         }
         Ok(hash)
     }

@@ -1,14 +1,14 @@
 //! The limits on the time and the memory of a script.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use mlua::Lua;
+use mutex::Mutex;
 
 use crate::error::Error;
 use crate::keyspace::Keyspace;
-use crate::mutex::lock;
 use crate::resources::Clock;
 
 /// Maximum size of a script. Compiling cannot be interrupted, and its time can be quadratic.
@@ -51,13 +51,13 @@ impl Limits {
     /// Applies the deadline of `keyspace` to the next script.
     pub(super) fn start(&self, lua: &Lua, keyspace: &Keyspace<'_>) {
         let clock = &keyspace.resources.clock;
-        *lock(&self.deadline) =
+        *self.deadline.lock() =
             keyspace.deadline.map(|expires_at| Deadline { clock: Arc::clone(clock), expires_at });
         self.schedule_collection(lua);
     }
 
     pub(super) fn finish(&self, lua: &Lua) -> mlua::Result<()> {
-        *lock(&self.deadline) = None;
+        *self.deadline.lock() = None;
         if lua.used_memory() > IDLE_MEMORY_BYTES {
             lua.gc_collect()?;
         }
@@ -65,7 +65,7 @@ impl Limits {
     }
 
     pub(super) fn is_overdue(&self) -> bool {
-        match &*lock(&self.deadline) {
+        match &*self.deadline.lock() {
             Some(Deadline { clock, expires_at }) => clock() > *expires_at,
             None => false,
         }
