@@ -7,16 +7,16 @@
 
 use std::collections::HashSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use chassis::auth::{AuthFailureLimit, constant_time_eq};
 use chassis::clock::Clock;
+use mutex::{Mutex, MutexGuard};
 use rand::Rng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Semaphore, mpsc};
-use tokio_util::sync::CancellationToken;
 
 use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure};
@@ -204,8 +204,8 @@ impl Authenticator {
             && self.verified().contains(&self.fingerprint(stored, password))
     }
 
-    fn verified(&self) -> std::sync::MutexGuard<'_, HashSet<[u8; 32]>> {
-        self.0.verified.lock().unwrap_or_else(PoisonError::into_inner)
+    fn verified(&self) -> MutexGuard<'_, HashSet<[u8; 32]>> {
+        self.0.verified.lock()
     }
 
     fn fingerprint(&self, stored: &PasswordHash, password: &str) -> [u8; 32] {
@@ -226,7 +226,7 @@ impl Authenticator {
         let waiting = waiting.map_err(|_full| Failure::Overloaded)?;
         let hashing = Arc::clone(&self.0.hashing).acquire_owned().await;
         let hashing = hashing.map_err(|_closed| Failure::Stopped)?;
-        let hashed = erased::spawn_blocking(move || {
+        let hashed = runtime::spawn_blocking("hash_password", move || {
             // Hold the permits until the hash is done, even if the request is cancelled.
             let _permits = (waiting, hashing);
             derive(&params, &password)
@@ -293,13 +293,11 @@ pub(crate) fn digest(token: &str) -> TokenDigest {
 pub(crate) async fn refresh_tokens(
     coordinator: Coordinator,
     mut used: mpsc::Receiver<TokenDigest>,
-    stop: CancellationToken,
 ) {
     loop {
         let mut tokens = Vec::new();
-        tokio::select! {
-            () = stop.cancelled() => return,
-            count = used.recv_many(&mut tokens, MAX_REFRESHED) => if count == 0 { return },
+        if used.recv_many(&mut tokens, MAX_REFRESHED).await == 0 {
+            return;
         }
         tokens.sort_unstable();
         tokens.dedup();

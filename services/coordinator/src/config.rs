@@ -9,6 +9,7 @@ use chassis::{ServiceSettings, StartError, browser};
 use client::TlsConfig;
 use raft_node::{DataDir, InitialState, Owner, Startup};
 use serde::{Deserialize, Serialize};
+use storage::internal::exists;
 use tokio::sync::Semaphore;
 
 use crate::consul::{self, ConsulSettings};
@@ -323,7 +324,7 @@ impl ServiceSettings for Settings {
 
 /// Rejects etcd's data directory. Starting in it would look to clients like the loss of all keys.
 fn check_not_etcd(data_dir: &Path) -> Result<(), StartError> {
-    if !data_dir.join("member/snap/db").exists() || data_dir.join("wal").exists() {
+    if !exists(&data_dir.join("member/snap/db")) || exists(&data_dir.join("wal")) {
         return Ok(());
     }
     Err(StartError::new(format!(

@@ -77,8 +77,8 @@ use chassis::archive_status::ArchiveMonitor;
 use chassis::config::Listener;
 use chassis::jobs::Jobs;
 use chassis::{Context, Service, StartError};
-use erased::SpawnErased as _;
 use futures_util::FutureExt as _;
+use runtime::Spawn as _;
 
 use cluster::member::Member;
 use config::Settings;
@@ -135,11 +135,11 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     }
     let invalid_data_dir = member.monitor_data_dir().await;
 
-    let stop = || context.stop.clone();
-    context.tasks.spawn_erased(authn::refresh_tokens(coordinator.clone(), used_tokens, stop()));
-    context.tasks.spawn_erased(release_recent_history(shared_store.clone(), stop()));
+    let refreshing = authn::refresh_tokens(coordinator.clone(), used_tokens);
+    context.tasks.spawn_until("refresh_tokens", context.stop.clone(), refreshing);
+    release_recent_history(&context, shared_store.clone());
     let publisher = Publisher { group, shared_store, subscriptions, snapshots };
-    context.tasks.spawn_erased(publisher.run(stop()));
+    context.tasks.spawn_essential("publish_store", publisher.run(context.stop.clone()));
     let jobs = Jobs::new(&context);
     let check = cluster::readiness::register(&context, &local.groups, &coordinator);
     maintenance::start(&jobs, &coordinator, config, leader_init, check);
@@ -147,7 +147,8 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     jobs.spawn("repair", |_| local.groups.clone().repair());
     chassis::scrub::spawn(&context, &jobs, config.scrub, Arc::new(local.groups.clone()));
     start_health_checks(&jobs, coordinator.clone(), config)?;
-    context.tasks.spawn_erased(member.clone().step_down_on_drain(context.draining.clone()));
+    let stepping_down = member.clone().step_down_on_drain(context.draining.clone());
+    context.tasks.spawn_essential("step_down_on_drain", stepping_down);
 
     let removed = member.maintain(&context);
     let fenced = local.startup.fenced(&local.groups);
@@ -191,11 +192,9 @@ fn start_health_checks(
     Ok(())
 }
 
-async fn release_recent_history(
-    store: state_machine::SharedStore,
-    stop: tokio_util::sync::CancellationToken,
-) {
-    stop.run_until_cancelled(store.recent_history().release_expired()).await;
+fn release_recent_history(context: &Context<Settings>, store: state_machine::SharedStore) {
+    let releasing = async move { store.recent_history().release_expired().await };
+    context.tasks.spawn_until("release_recent_history", context.stop.clone(), releasing);
 }
 
 /// Serves Consul's HTTP API and DNS on the addresses that are configured for them.

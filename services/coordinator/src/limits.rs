@@ -5,10 +5,10 @@
 //! disk space, deletes could no longer free any, so the node rejects puts before that happens.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
+use mutex::Mutex;
 use storage::SpaceReserve;
 use storage::snapshot::SnapshotStore;
 
@@ -67,12 +67,12 @@ impl Capacity {
     }
 
     fn free_bytes(&self) -> u64 {
-        storage::free_bytes(&self.data_dir).unwrap_or(u64::MAX)
+        storage::internal::disk_space(&self.data_dir).map_or(u64::MAX, |space| space.available)
     }
 
     fn recent_free_bytes(&self) -> u64 {
         let now = self.clock.now();
-        let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut measured = self.measured.lock();
         if let Some(recent) = *measured
             && now < recent.at + MEASUREMENT_INTERVAL
         {
@@ -99,7 +99,7 @@ mod tests {
     fn free_space_is_measured_once_per_interval() {
         let clock = Clock::manual(0);
         let capacity = Capacity::new(u64::MAX, std::env::temp_dir(), clock.clone());
-        *capacity.measured.lock().unwrap() = Some(Measurement { at: clock.now(), free_bytes: 1 });
+        *capacity.measured.lock() = Some(Measurement { at: clock.now(), free_bytes: 1 });
         clock.advance(MEASUREMENT_INTERVAL / 2);
         assert_eq!(capacity.recent_free_bytes(), 1);
         clock.advance(MEASUREMENT_INTERVAL / 2);

@@ -20,19 +20,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use sha2::{Digest as _, Sha256};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinError;
 
 use crate::error::Failure;
-use crate::store::{Revision, Snapshot, SnapshotError, Store};
+use crate::store::{Revision, Snapshot, SnapshotEncoder, SnapshotError, Store};
 
 pub(crate) const MAGIC: &[u8; 8] = b"QTCOORD1";
 pub(crate) const CHECKSUM_BYTES: usize = 32;
 /// etcdctl recognizes the checksum of a snapshot only if it starts at a multiple of this.
 pub(crate) const ALIGNMENT_BYTES: u64 = 512;
 const CHUNK_BYTES: usize = 32 << 10;
-/// Chunks buffered for the client.
-const MAX_BUFFERED_CHUNKS: usize = 4;
+/// The amount that one blocking call encodes.
+const STEP_BYTES: usize = 8 * CHUNK_BYTES;
 /// Maximum concurrent backups per node.
 const MAX_BACKUPS: usize = 4;
 
@@ -49,11 +49,11 @@ pub(crate) struct Backup {
     pub(crate) checksum: [u8; CHECKSUM_BYTES],
     /// Bytes before the checksum.
     len: u64,
-    chunks: mpsc::Receiver<Bytes>,
+    store: Snapshot,
     permit: OwnedSemaphorePermit,
 }
 
-/// Limits concurrent backups. Each occupies a thread and a copy-on-write clone of the store.
+/// Limits concurrent backups. Each holds a copy-on-write clone of the store.
 #[derive(Clone, Debug)]
 pub(crate) struct Backups(Arc<Semaphore>);
 
@@ -124,13 +124,12 @@ impl Backup {
         let permit = backups.admit()?;
         let measured = Snapshot::clone(&store);
         // The task holds the permit, so it stays in use even if the request is cancelled.
-        let measured =
-            erased::spawn_blocking(move || (measure(&measured, padding), permit)).await?;
+        let measured = runtime::spawn_blocking("measure_backup", move || {
+            (measure(&measured, padding), permit)
+        })
+        .await?;
         let (Measurement { len, checksum }, permit) = measured;
-        let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
-        let revision = store.revision();
-        erased::spawn_blocking(move || send(&store, padding, &sender));
-        Ok(Self { revision, checksum, len, chunks, permit })
+        Ok(Self { revision: store.revision(), checksum, len, store, permit })
     }
 
     /// Returns the length of the file, including the checksum.
@@ -140,21 +139,52 @@ impl Backup {
 
     /// Streams the file. The last chunk is the checksum.
     pub(crate) fn chunks(self) -> impl Stream<Item = Result<Chunk, Interrupted>> + Send {
-        let Self { checksum, len, chunks, permit, .. } = self;
-        stream::unfold(Some((chunks, len, permit)), move |state| async move {
-            let (mut chunks, left, permit) = state?;
-            match chunks.recv().await {
-                Some(bytes) => {
-                    let remaining = left - bytes.len() as u64;
-                    Some((Ok(Chunk { bytes, remaining }), Some((chunks, remaining, permit))))
+        let Self { checksum, len, store, permit, .. } = self;
+        let encoder = Some(SnapshotEncoder::new(store));
+        let body = Body { encoder, encoded: Bytes::from_static(MAGIC), remaining: len };
+        stream::unfold(Some((body, permit)), move |state| async move {
+            let (mut body, permit) = state?;
+            if body.encoder.is_some() && body.encoded.len() < CHUNK_BYTES {
+                match runtime::spawn_blocking("encode_backup", move || body.encode_step()).await {
+                    Ok(extended) => body = extended,
+                    Err(_panic) => return Some((Err(Interrupted), None)),
                 }
-                None if left == 0 => {
-                    let bytes = Bytes::copy_from_slice(&checksum);
-                    Some((Ok(Chunk { bytes, remaining: 0 }), None))
-                }
-                None => Some((Err(Interrupted), None)),
             }
+            if body.encoded.is_empty() {
+                let bytes = Bytes::copy_from_slice(&checksum);
+                return Some((Ok(Chunk { bytes, remaining: 0 }), None));
+            }
+            Some((Ok(body.take_chunk()), Some((body, permit))))
         })
+    }
+}
+
+/// The unsent part of a backup, without the checksum.
+struct Body {
+    /// `None` once everything is encoded, which releases the store.
+    encoder: Option<SnapshotEncoder>,
+    encoded: Bytes,
+    /// Unsent bytes, including those in `encoded`.
+    remaining: u64,
+}
+
+impl Body {
+    /// Extends `encoded` to [`STEP_BYTES`], or to the end of the padding.
+    fn encode_step(mut self) -> Self {
+        let Some(encoder) = self.encoder.take() else { return self };
+        let mut buffer = Vec::with_capacity(STEP_BYTES + CHUNK_BYTES);
+        buffer.extend_from_slice(&self.encoded);
+        self.encoder = encoder.fill(&mut buffer, STEP_BYTES);
+        if self.encoder.is_none() {
+            buffer.resize(self.remaining as usize, 0);
+        }
+        Self { encoded: buffer.into(), ..self }
+    }
+
+    fn take_chunk(&mut self) -> Chunk {
+        let bytes = self.encoded.split_to(self.encoded.len().min(CHUNK_BYTES));
+        self.remaining -= bytes.len() as u64;
+        Chunk { bytes, remaining: self.remaining }
     }
 }
 
@@ -205,25 +235,6 @@ fn measure(store: &Store, padding: Padding) -> Measurement {
         Ok::<_, std::convert::Infallible>(())
     });
     Measurement { len, checksum: hash.finalize().into() }
-}
-
-fn send(store: &Store, padding: Padding, sender: &mpsc::Sender<Bytes>) {
-    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-    let outcome = write(store, padding, |mut bytes| {
-        while chunk.len() + bytes.len() >= CHUNK_BYTES {
-            let (head, tail) = bytes.split_at(CHUNK_BYTES - chunk.len());
-            chunk.extend_from_slice(head);
-            bytes = tail;
-            let full = std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_BYTES));
-            // Fails if the client has disconnected.
-            sender.blocking_send(full.into())?;
-        }
-        chunk.extend_from_slice(bytes);
-        Ok::<_, mpsc::error::SendError<Bytes>>(())
-    });
-    if outcome.is_ok() && !chunk.is_empty() {
-        let _disconnected = sender.blocking_send(chunk.into());
-    }
 }
 
 /// Verifies the checksum of a backup file and decodes the store.
@@ -293,7 +304,7 @@ mod tests {
 
     #[tokio::test]
     async fn backup_round_trips_store() {
-        for keys in [0, 1, 32, 100] {
+        for keys in [0, 1, 32, 100, 600] {
             let store = store(keys);
             let plain = file(&store, Padding::None).await;
             let padded = file(&store, Padding::Aligned).await;

@@ -64,7 +64,7 @@ async fn local_state(
     }
     let coordinator = coordinator.clone();
     let wal = groups.wal().clone();
-    let replayed = erased::spawn_blocking(move || {
+    let replayed = runtime::spawn_blocking("replay_log", move || {
         let (store, applied) = coordinator.recent_with_index();
         replay(Store::clone(&store), &wal, applied)
     });

@@ -11,18 +11,16 @@
 //! index and term. By the Log Matching Property (Raft §5.3), the log is then committed up to that
 //! entry.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _};
 use consensus::{HardState, Index, NodeId, Term};
-use erased::SpawnErased as _;
 use raft_node::{Group, Groups};
-use storage::Write;
-use tokio_util::task::TaskTracker;
+use storage::internal::{file_system, read_file};
+use storage::{File, Write};
 
 use crate::state_machine::{GROUP, LogPosition, SharedStore, StoreMachine};
 
@@ -35,7 +33,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(20);
 /// Raises the commit index in the log to the hint, and returns the hinted index if it is valid.
 /// The group must not be running yet.
 pub(crate) async fn recover(data_dir: &Path, groups: &Groups) -> Option<Index> {
-    let hint = decode(&std::fs::read(data_dir.join(FILE)).ok()?, groups.node())?;
+    let hint = decode(&read_file(&data_dir.join(FILE)).ok()?, groups.node())?;
     let wal = groups.wal();
     let state = wal.group(GROUP).filter(|state| !state.filling && state.faulty.is_none())?;
     if wal.term(GROUP, hint.index) != Some(hint.term) {
@@ -55,18 +53,15 @@ pub(crate) async fn recover(data_dir: &Path, groups: &Groups) -> Option<Index> {
     Some(hint.index)
 }
 
-/// Keeps the hint at the last applied command until the group stops. The writes run in `tasks`, so
-/// that a shutdown waits for the last one.
+/// Keeps the hint at the last applied command until the group stops.
 pub(crate) async fn record(
     data_dir: PathBuf,
     node: NodeId,
     group: Group<StoreMachine>,
     shared_store: SharedStore,
-    tasks: TaskTracker,
 ) {
-    let opened = File::options().write(true).create(true).truncate(false).open(data_dir.join(FILE));
-    let file = match opened {
-        Ok(file) => Arc::new(file),
+    let file = match open(&data_dir.join(FILE)) {
+        Ok(file) => file,
         Err(error) => return tracing::warn!(%error, "cannot open the commit hint"),
     };
     let mut applied = group.applied();
@@ -75,13 +70,22 @@ pub(crate) async fn record(
         let file = Arc::clone(&file);
         let shared_store = shared_store.clone();
         let write = move || match shared_store.last_command() {
-            Some(position) => file.write_all_at(&encode(node, position), 0),
+            Some(position) => file.write_at(&encode(node, position), 0),
             None => Ok(()),
         };
-        if let Ok(Err(error)) = tasks.spawn_blocking_erased(write).await {
+        if let Ok(Err(error)) = runtime::spawn_blocking("write_commit_hint", write).await {
             tracing::debug!(%error, "cannot update the commit hint");
         }
         tokio::time::sleep(UPDATE_INTERVAL).await;
+    }
+}
+
+/// Opens or creates the file, and keeps an existing hint.
+fn open(path: &Path) -> io::Result<Arc<dyn File>> {
+    let disk = file_system();
+    match disk.open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(path),
+        opened => opened,
     }
 }
 

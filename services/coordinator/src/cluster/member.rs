@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use chassis::health::Check;
 use chassis::{Context, StartError};
-use erased::SpawnErased as _;
 use raft_node::{
     ClusterIdSource, Commands, DirectoryError, Group, Host, LocalMember, PeerService, Removed,
     Startup,
 };
+use runtime::Spawn as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -77,14 +77,9 @@ impl Member {
             elected.map_err(|error| StartError::with_source("cannot start the store", error))?;
             check.pass();
         } else {
-            let caught_up = catch_up(
-                group.clone(),
-                groups.members(GROUP),
-                shared_store.clone(),
-                check,
-                context.stop.clone(),
-            );
-            context.tasks.spawn_erased(caught_up);
+            let caught_up =
+                catch_up(group.clone(), groups.members(GROUP), shared_store.clone(), check);
+            context.tasks.spawn_until("catch_up", context.stop.clone(), caught_up);
         }
         context.listeners().set_own_authentication(shared_store.auth_flag());
         Ok(Self { local, group, shared_store, is_standalone })
@@ -101,14 +96,9 @@ impl Member {
     pub(crate) fn monitor(&self, context: &Context<Settings>) {
         let data_dir = context.config.base.data_dir.clone();
         let node = self.local.groups.node();
-        let record = commit_hint::record(
-            data_dir,
-            node,
-            self.group.clone(),
-            self.shared_store.clone(),
-            context.tasks.clone(),
-        );
-        context.tasks.spawn_until(context.stop.clone(), record);
+        let record =
+            commit_hint::record(data_dir, node, self.group.clone(), self.shared_store.clone());
+        context.tasks.spawn_until("commit_hint", context.stop.clone(), record);
         super::stalls::watch(context, self.local.groups.clone(), self.group.clone());
     }
 
@@ -183,17 +173,12 @@ async fn catch_up(
     members: raft_node::Members,
     store: SharedStore,
     check: Check,
-    stop: CancellationToken,
 ) {
     check.fail("catching up with the cluster");
-    let caught_up = async {
-        // A cluster without an ID was just bootstrapped, and its leader is about to assign one.
-        while group.barrier().await.is_err() || store.cluster_id() == 0 {
-            tokio::time::sleep(CATCH_UP_INTERVAL).await;
-        }
-        members.await_own_promotion().await;
-    };
-    if stop.run_until_cancelled(caught_up).await.is_some() {
-        check.pass();
+    // A cluster without an ID was just bootstrapped, and its leader is about to assign one.
+    while group.barrier().await.is_err() || store.cluster_id() == 0 {
+        tokio::time::sleep(CATCH_UP_INTERVAL).await;
     }
+    members.await_own_promotion().await;
+    check.pass();
 }

@@ -4,8 +4,8 @@ use chassis::Context;
 use chassis::group_health::{Condition, GroupHealth};
 use chassis::safe_to_stop::{self, MIN_REDUNDANT_MEMBERS, Params};
 use consensus::NodeId;
-use erased::SpawnErased as _;
 use raft_node::{Groups, MemberError, ReplicaMonitor, ReplicaState};
+use runtime::Spawn as _;
 
 use crate::config::Settings;
 use crate::state_machine::GROUP;
@@ -19,8 +19,8 @@ pub(super) fn watch(context: &Context<Settings>, groups: &Groups) {
     let mut monitor = ReplicaMonitor::new(groups.clone());
     let mut output = GroupHealth::new(&context.metrics, &health);
     let report = groups.clone().report_impairment(move || safe_to_stop::impairment(&health));
-    context.tasks.spawn_until(context.stop.clone(), report);
-    context.tasks.spawn_until(context.stop.clone(), async move {
+    context.tasks.spawn_until("report_impairment", context.stop.clone(), report);
+    context.tasks.spawn_until("replica_health", context.stop.clone(), async move {
         loop {
             let list = members.list().await.unwrap_or_default();
             let lacks_voter =

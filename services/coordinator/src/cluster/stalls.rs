@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use chassis::Context;
 use chassis::progress::{Cause, Progress};
-use erased::SpawnErased as _;
 use raft_node::{Group, Groups};
+use runtime::Spawn as _;
 
 use crate::config::Settings;
 use crate::state_machine::StoreMachine;
@@ -21,13 +21,13 @@ pub(super) fn watch(context: &Context<Settings>, groups: Groups, group: Group<St
     let dir = context.config.base.data_dir.clone();
     let wal = groups.wal().clone();
     let disk = progress.clone().watch_disk_within(election_timeout * DISK_ELECTIONS, dir, wal);
-    context.tasks.spawn_until(stop(), disk);
+    context.tasks.spawn_until("watch_disk", stop(), disk);
     let quorum = progress.clone().watch_quorum(election_timeout, move || {
         let group = group.clone();
         async move { group.quorum_contact().await }
     });
-    context.tasks.spawn_until(stop(), quorum);
-    context.tasks.spawn_until(stop(), async move {
+    context.tasks.spawn_until("watch_quorum", stop(), quorum);
+    context.tasks.spawn_until("isolate_stalled_disk", stop(), async move {
         loop {
             progress.stalled_by(Cause::Disk).await;
             groups.isolate_until(progress.recovered_from(Cause::Disk)).await;

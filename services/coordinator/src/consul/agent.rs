@@ -1,8 +1,9 @@
 //! The identity of the one agent that the cluster presents.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use mutex::Mutex;
 use url::Url;
 use uuid::Uuid;
 
@@ -39,11 +40,11 @@ impl Agent {
 
     /// Returns the address of the agent's node, which is that of the same member on all members.
     pub(crate) fn node_address(&self) -> String {
-        self.node_address.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.node_address.lock().clone()
     }
 
     pub(super) fn set_node_address(&self, address: String) {
-        *self.node_address.lock().unwrap_or_else(PoisonError::into_inner) = address;
+        *self.node_address.lock() = address;
     }
 
     /// Returns the name under which a node is stored.

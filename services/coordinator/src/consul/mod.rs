@@ -19,8 +19,8 @@ pub(crate) mod wire;
 use std::sync::Arc;
 
 use chassis::{Context, ServiceSettings, StartError};
-use erased::SpawnErased as _;
 use raft_node::Groups;
+use runtime::Spawn as _;
 use telemetry::metrics::Gauge;
 
 pub(crate) use agent::Agent;
@@ -78,7 +78,7 @@ impl Consul {
         });
         let shared = Arc::clone(&consul);
         let monitor = async move { shared.servers.monitor(&shared.agent).await };
-        context.tasks.spawn_until(context.stop.clone(), monitor);
+        context.tasks.spawn_until("consul_servers", context.stop.clone(), monitor);
         Ok(consul)
     }
 }

@@ -1,11 +1,11 @@
 //! The members as Consul's servers, and this member's contact with the leader.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chassis::clock::Clock;
 use consensus::NodeId;
+use mutex::Mutex;
 use raft_node::{Groups, MemberInfo};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -110,7 +110,7 @@ impl Servers {
         let status = self.coordinator.status().await?;
         let (_, membership) = &status.settled;
         let own = self.groups.node();
-        let reachability = &mut self.lock().reachability;
+        let reachability = &mut self.state.lock().reachability;
         reachability.retain(|node, _| membership.info.contains_key(node));
         let describe = |node: NodeId| {
             let MemberInfo { name, peer_url, mut client_urls, .. } =
@@ -152,7 +152,7 @@ impl Servers {
 
     /// Returns an upper bound of the age of this member's state.
     pub(crate) fn max_age(&self) -> Duration {
-        self.lock().last_contact.map_or(NEVER, |at| at.elapsed())
+        self.state.lock().last_contact.map_or(NEVER, |at| at.elapsed())
     }
 
     /// Returns the age to report to clients, which expect 0 from a leader. It must not decide
@@ -166,7 +166,7 @@ impl Servers {
     pub(crate) async fn contact_leader(&self) -> Result<(), Failure> {
         let started = Some(Instant::now());
         self.coordinator.barrier().await?;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.last_contact = state.last_contact.max(started);
         Ok(())
     }
@@ -190,9 +190,5 @@ impl Servers {
             }
         };
         tokio::join!(contact, address);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

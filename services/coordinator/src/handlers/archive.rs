@@ -53,7 +53,8 @@ pub(super) async fn base(
     decode_request::<BaseRequest>(&body)?;
     let coordinator = app.coordinator().clone();
     coordinator.barrier().await?;
-    let captured = erased::spawn_blocking(move || coordinator.recent_with_index()).await;
+    let captured =
+        runtime::spawn_blocking("capture_store", move || coordinator.recent_with_index()).await;
     let (store, applied) = captured.map_err(|error| Problem::internal(&error))?;
     if store.cluster_id() == 0 {
         return Err(Problem::new(Code::NoLeader, "the cluster is starting; retry shortly"));
@@ -101,8 +102,9 @@ pub(super) async fn changes(
     app.coordinator().barrier().await?;
     let read =
         move || (changes::read(app.coordinator(), app.groups(), &request, confirmed_ms), permit);
-    let (frames, permit) =
-        erased::spawn_blocking(read).await.map_err(|error| Problem::internal(&error))?;
+    let (frames, permit) = runtime::spawn_blocking("read_archive_changes", read)
+        .await
+        .map_err(|error| Problem::internal(&error))?;
     let frames = frames.map_err(|error| Problem::internal(&error))?;
     if let [.., Frame::Checkpoint(checkpoint), Frame::End] = &frames[..] {
         trace::archive("archive changes", checkpoint);

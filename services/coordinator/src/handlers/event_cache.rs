@@ -4,7 +4,9 @@
 //! ranges or watch IDs still send the same event within a few milliseconds of each other, so only
 //! the first one encodes it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use mutex::Mutex;
 
 use crate::store::Record;
 
@@ -35,7 +37,7 @@ impl<T: Clone> EventCache<T> {
         let hash = record.mod_revision.0.wrapping_mul(31).wrapping_add(u64::from(record.order));
         let slot = &self.0[hash as usize % SLOTS];
         // Encode under the lock, so that concurrent watchers do not duplicate the work.
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = slot.lock();
         if let Some((cached_record, encoded)) = &*slot
             && Arc::ptr_eq(cached_record, record)
         {

@@ -57,8 +57,8 @@ use chassis::problem::Problem;
 use chassis::progress::Progress;
 use chassis::routing::{MethodRouterExt as _, get};
 use chassis::{Context, FastPath, RouteTable, sse};
-use erased::SpawnErased as _;
 use raft_node::{Groups, Members};
+use runtime::Spawn as _;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -301,7 +301,7 @@ pub(crate) fn register_clients(context: &Context<Settings>, app: &App) {
     let app = Arc::new(app.clone());
     let weak_app: Weak<App> = Arc::downgrade(&app);
     let stop = context.stop.clone();
-    context.tasks.spawn_erased(async move {
+    context.tasks.spawn_essential("release_app", async move {
         stop.cancelled().await;
         drop(app);
     });

@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri}
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use runtime::Subtask;
 use tokio::time::timeout_at;
-use tokio_util::task::AbortOnDropHandle;
 use url::Url;
 
 use super::probe::{Attempt, ProbeError, ProbeResult};
@@ -126,7 +126,7 @@ impl Hop {
     async fn send(
         &self,
         attempt: &Attempt<'_>,
-    ) -> Result<(http::Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>), ProbeError> {
+    ) -> Result<(http::Response<Incoming>, Subtask<hyper::Result<()>>), ProbeError> {
         let uri = &self.uri;
         let uses_tls = self.uri.scheme_str() == Some("https");
         let host = uri.host().unwrap_or_default();
@@ -135,8 +135,7 @@ impl Hop {
         let stream = TokioIo::new(attempt.connect(&address, uses_tls).await?);
         let handshake = hyper::client::conn::http1::handshake(stream).await;
         let (mut sender, connection) = handshake.map_err(|_| ProbeError::Protocol)?;
-        #[expect(clippy::disallowed_methods, reason = "the handle ends the task with the probe")]
-        let connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let connection = runtime::spawn("probe_connection", connection).abort_on_drop();
 
         let mut request = Request::new(Full::new(self.body.clone()));
         *request.method_mut() = self.method.clone();

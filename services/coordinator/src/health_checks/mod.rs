@@ -10,6 +10,7 @@ mod probe;
 mod schedule;
 mod target;
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ use api::coordinator::InstanceStatus;
 use bytes::Bytes;
 use chassis::jobs::Job;
 use client::TlsConfig;
-use futures_util::FutureExt as _;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::coordinator::Coordinator;
@@ -43,18 +44,19 @@ pub(crate) async fn run(coordinator: Coordinator, max_slots: usize, trust: TlsCo
         schedule: Schedule::new(max_slots),
         changes: RegistryChanges::default(),
     };
-    let mut running = JoinSet::new();
+    let mut running = FuturesUnordered::new();
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         while let Some(probe) = checks.schedule.start(Instant::now()) {
-            running.spawn(check(checks.coordinator.clone(), Arc::clone(&prober), probe));
+            let checking = check_isolated(checks.coordinator.clone(), Arc::clone(&prober), probe);
+            running.push(runtime::spawn("health_check", checking).abort_on_drop());
         }
         tokio::select! {
             _ = poll.tick() => {
                 let Ok(()) = job.run(checks.refresh().never_error()).await;
             }
-            Some(finished) = running.join_next() => if let Ok(probe) = finished {
+            Some(finished) = running.next() => if let Ok(probe) = finished {
                 checks.schedule.finish(&probe, Instant::now());
             },
             () = sleep_until(checks.schedule.next_start()) => {}
@@ -97,12 +99,20 @@ async fn sleep_until(next: Option<Instant>) {
     }
 }
 
+/// Runs [`check`], and returns the probe even after a panic. Every leader runs the same checks, so one
+/// client's registration must not stop the node.
+async fn check_isolated(coordinator: Coordinator, prober: Arc<Prober>, mut probe: Probe) -> Probe {
+    // The panic hook has logged the cause.
+    let _ = AssertUnwindSafe(check(&coordinator, &prober, &mut probe)).catch_unwind().await;
+    probe
+}
+
 /// Runs one probe and stores its result if that changes the health.
-async fn check(coordinator: Coordinator, prober: Arc<Prober>, mut probe: Probe) -> Probe {
+async fn check(coordinator: &Coordinator, prober: &Prober, probe: &mut Probe) {
     probe.history.record(Box::pin(prober.probe(&probe.target)).await);
     let written = match probe.history.update_for(&probe.target) {
-        None => return probe,
-        Some(Update::Native(_)) => write_native(&coordinator, &probe).await,
+        None => return,
+        Some(Update::Native(_)) => write_native(coordinator, probe).await,
         Some(Update::Consul { id, status, output }) => {
             let source = UpdateSource::Probe(Box::new((*probe.target.definition).clone()));
             let update = CheckUpdate { id, status, output, source };
@@ -121,7 +131,6 @@ async fn check(coordinator: Coordinator, prober: Arc<Prober>, mut probe: Probe) 
         // The next probe tries again.
         tracing::warn!(%error, "cannot store the result of a health check");
     }
-    probe
 }
 
 /// Changes the health in the instance's value and nothing else in it. The instance may have

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chassis::deadline::Deadline;
 use chassis::long_poll;
 use chassis::problem::Problem;
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use telemetry::trace::WithContext as _;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
@@ -185,7 +185,7 @@ impl WaitQueue {
                 waiter.map(|waiter| WaiterGuard { queue, request: key, waiter: Some(waiter) });
             let _ = reply.send(guarded);
         };
-        self.tasks.spawn_erased(enqueue.with_current_context());
+        self.tasks.spawn_for_request("enqueue_waiter", enqueue.with_current_context());
         match enqueued.await {
             Ok(Ok(guard)) => Ok(guard),
             Ok(Err(CommandError::Refused(error))) => Err(AcquireError::Refused(error)),
@@ -396,7 +396,7 @@ impl WaiterGuard {
         let coordinator = self.queue.as_node();
         let request = self.request.take();
         let leave = async move { leave(&coordinator, waiter, request).await };
-        Some(self.queue.tasks.spawn_erased(leave.with_current_context()))
+        Some(self.queue.tasks.spawn_for_request("remove_waiter", leave.with_current_context()))
     }
 }
 

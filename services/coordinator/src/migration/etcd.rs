@@ -1,7 +1,7 @@
 //! The connection to the source etcd: login, timeouts, and errors that name a remedy.
 
 use std::error::Error as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcd::protobuf::Message;
@@ -12,6 +12,7 @@ use api::etcd::{
 use client::TlsConfig;
 use client::etcd::{GrpcClient, GrpcCode, GrpcStatus, GrpcStream};
 use erased::boxed;
+use mutex::Mutex;
 
 use super::error::MigrationError;
 use crate::store::Revision;
@@ -79,12 +80,12 @@ impl<'a> Etcd<'a> {
             Err(status) if status.message() == AUTH_NOT_ENABLED => self.anonymous.clone(),
             client => client?,
         };
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = client;
+        *self.client.lock() = client;
         Ok(())
     }
 
     fn client(&self) -> GrpcClient {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.client.lock().clone()
     }
 
     /// Makes a call, and retries it once if the token has expired or predates a change of a user.

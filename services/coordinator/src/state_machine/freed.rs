@@ -6,9 +6,9 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use mutex::Mutex;
 use tokio::time::Instant;
 
 /// mimalloc's `purge_delay`, plus the time in which readers drop their clones of the store.
@@ -53,7 +53,7 @@ impl FreedMemory {
 
     /// Forgets the compactions whose memory has been returned, and returns the new total.
     fn update(&self, now: Instant, added: Option<Compaction>) -> u64 {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         if let Some(compaction) = added {
             recent.push_back(compaction);
         }

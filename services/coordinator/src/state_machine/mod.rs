@@ -11,10 +11,11 @@ pub(crate) mod recent_history;
 pub(crate) mod removals;
 
 use std::io::{self, Read};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use consensus::{GroupId, Index, Term};
+use mutex::Mutex;
 use raft_node::{Encode, Entry, Group, RestoreError, SnapshotData, StateMachine};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -106,7 +107,7 @@ impl SharedStore {
         if let Some(store) = self.try_load() {
             return store;
         }
-        match group.local(|machine| machine.0.lock().snapshot()).await {
+        match group.local(|machine| machine.0.state.lock().snapshot()).await {
             Ok(store) => store,
             // The group has stopped, so no command holds the lock.
             Err(_stopped) => self.load(),
@@ -115,11 +116,7 @@ impl SharedStore {
 
     /// Returns `None` while a command is being applied or the store is a placeholder.
     fn try_load(&self) -> Option<Snapshot> {
-        let mut state = match self.0.state.try_lock() {
-            Ok(state) => state,
-            Err(std::sync::TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            Err(std::sync::TryLockError::WouldBlock) => return None,
-        };
+        let mut state = self.0.state.try_lock()?;
         (!state.is_placeholder).then(|| state.snapshot())
     }
 
@@ -127,7 +124,7 @@ impl SharedStore {
     /// be a placeholder, which is older than every store and has the cluster ID 0.
     pub(crate) async fn replacement(&self, group: &Group<StoreMachine>) -> Snapshot {
         self.0.shrunk.notified().await;
-        let state = self.0.state.try_lock().ok().map(|mut state| state.snapshot());
+        let state = self.0.state.try_lock().map(|mut state| state.snapshot());
         match state {
             Some(store) => store,
             None => self.current(group).await,
@@ -137,18 +134,18 @@ impl SharedStore {
     /// Blocks while a command is applied. While a Raft snapshot is installed, the result may be a
     /// placeholder, so it is suitable only for monitoring.
     pub(crate) fn load(&self) -> Snapshot {
-        self.0.lock().snapshot()
+        self.0.state.lock().snapshot()
     }
 
     /// Returns the position of the last applied command. Blocks like [`load`](Self::load).
     pub(crate) fn last_command(&self) -> Option<LogPosition> {
-        self.0.lock().last_command
+        self.0.state.lock().last_command
     }
 
     /// Returns the store and the index of its last entry. Blocks like [`load`](Self::load).
     pub(crate) fn load_with_index(&self, group: &Group<StoreMachine>) -> (Snapshot, Index) {
-        let _installed = self.0.installing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut state = self.0.lock();
+        let _installed = self.0.installing.lock();
+        let mut state = self.0.state.lock();
         // The group reports its applied index only after a batch of commands.
         let last_command = state.last_command.map_or(Index::ZERO, |position| position.index);
         let applied = *group.applied().borrow();
@@ -157,7 +154,7 @@ impl SharedStore {
 
     /// Returns the effect of the entry at `index`. Blocks like [`load`](Self::load).
     pub(crate) fn removal_at(&self, index: Index) -> RemovalLookup {
-        self.0.lock().removals.lookup(index)
+        self.0.state.lock().removals.lookup(index)
     }
 
     pub(crate) fn cluster_id(&self) -> u64 {
@@ -203,23 +200,27 @@ impl SharedStore {
 }
 
 impl Inner {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn replace(&self, state: State) {
+        let old = std::mem::replace(&mut *self.state.lock(), state);
+        self.generation.fetch_add(1, Relaxed);
+        self.notify_from_other_thread();
+        // Dropping a large store takes long, so it happens without the lock.
+        drop(old);
     }
 
-    fn replace(&self, state: State) {
-        let old = std::mem::replace(&mut *self.lock(), state);
-        self.generation.fetch_add(1, Relaxed);
-        // Tokio runs a task that a worker wakes on that worker, and this one is about to decode a
-        // whole snapshot. Waking from another thread lets the publisher drop its clone meanwhile.
+    /// Tokio runs a task that a worker wakes on that worker, and this one is about to decode a whole
+    /// snapshot. Waking from another thread lets the publisher drop its clone meanwhile.
+    fn notify_from_other_thread(&self) {
+        let notify = || self.shrunk.notify_one();
+        if runtime::simulation::is_active() {
+            // A simulation has only one thread.
+            return notify();
+        }
         std::thread::scope(|scope| {
-            let notify = || self.shrunk.notify_one();
             if std::thread::Builder::new().spawn_scoped(scope, notify).is_err() {
                 notify();
             }
         });
-        // Dropping a large store takes long, so it happens without the lock.
-        drop(old);
     }
 
     fn update_mirrors(&self, store: &Store) {
@@ -252,7 +253,7 @@ impl StoreMachine {
 
     /// Replaces the store outside the log. Only a machine that no group runs may do this.
     pub(crate) fn amend(&mut self, change: impl FnOnce(Store) -> Store) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         let store = change(std::mem::take(&mut state.store));
         self.0.update_mirrors(&store);
         state.store = store;
@@ -265,10 +266,10 @@ impl StoreMachine {
     /// because the machine is in use.
     fn install<R: Read>(&mut self, open: impl Fn() -> R) -> Result<(), RestoreError> {
         let shared = &*self.0;
-        let _installing = shared.installing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _installing = shared.installing.lock();
         if shared.charged_bytes() > shared.quota_bytes / 8 {
             flatten(Store::check_snapshot(open()))?;
-            let store = shared.lock().store.placeholder();
+            let store = shared.state.lock().store.placeholder();
             shared.pins.abort_all();
             shared.replace(State { store, is_placeholder: true, ..State::default() });
         }
@@ -322,7 +323,7 @@ impl StateMachine for StoreMachine {
 
     fn apply(&mut self, entry: &Entry) -> Outcome {
         let shared = &*self.0;
-        let mut state = shared.lock();
+        let mut state = shared.state.lock();
         state.snapshot = None;
         let mut pinned = None;
         let mut is_retained = false;
@@ -363,7 +364,7 @@ impl StateMachine for StoreMachine {
     }
 
     fn snapshot(&self) -> Encode {
-        let store = self.0.lock().store.clone();
+        let store = self.0.state.lock().store.clone();
         let pin = self.0.pins.pin_snapshot(store.revision(), store.charged_bytes());
         let shared = Arc::clone(&self.0);
         let generation = self.0.generation.load(Relaxed);
@@ -387,7 +388,7 @@ impl StateMachine for StoreMachine {
     }
 
     fn state_bytes(&self) -> u64 {
-        let state = self.0.lock();
+        let state = self.0.state.lock();
         state.store.used_bytes() + state.store.requests.bytes()
     }
 
@@ -447,7 +448,7 @@ mod tests {
     #[test]
     fn try_load_does_not_block_while_command_is_applied() {
         let shared_store = SharedStore::new(u64::MAX);
-        let applying = shared_store.0.lock();
+        let applying = shared_store.0.state.lock();
         assert!(shared_store.try_load().is_none());
         drop(applying);
         assert!(shared_store.try_load().is_some());

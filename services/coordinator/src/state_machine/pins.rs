@@ -8,11 +8,12 @@
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
+use mutex::Mutex;
 use tokio::time::Instant;
 
 use crate::store::Revision;
@@ -97,7 +98,7 @@ impl Pins {
         let abort: Arc<dyn Abort> = slot.clone();
         let mut guard = Some(self.pin(revision, u64::MAX, Some(Arc::downgrade(&abort))));
         stream::poll_fn(move |context| {
-            let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut slot = slot.lock();
             let Some(response) = &mut slot.response else {
                 return Poll::Ready(guard.take().map(|_guard| Err(Aborted)));
             };
@@ -125,7 +126,7 @@ impl Pins {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        self.entries.lock().is_empty()
     }
 
     /// Records that the store has discarded values, given by their revisions and sizes.
@@ -133,7 +134,7 @@ impl Pins {
         // A compaction may discard millions of values, so they are summed without the lock.
         let empty_share =
             |entry: &Entry| CompactedShare { id: entry.id, revision: entry.revision, bytes: 0 };
-        let mut shares: Vec<_> = self.lock().iter().map(empty_share).collect();
+        let mut shares: Vec<_> = self.entries.lock().iter().map(empty_share).collect();
         for (revision, bytes) in values {
             let oldest_holder = shares.partition_point(|share| share.revision < revision);
             if let Some(share) = shares.get_mut(oldest_holder) {
@@ -172,19 +173,19 @@ impl Pins {
         if !self.is_over_limit(store_bytes.saturating_sub(self.limit_bytes / 32)) {
             return false;
         }
-        let mut first = self.first_canceled.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = self.first_canceled.lock();
         now < *first.get_or_insert(now) + CANCEL_TIMEOUT
     }
 
     pub(crate) fn note_snapshot_finished(&self) {
-        *self.first_canceled.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.first_canceled.lock() = None;
     }
 
     /// Aborts responses, largest first, until the limit holds. One that is being polled is left to
     /// the next call.
     pub(crate) fn enforce(&self, store_bytes: u64) {
         while self.is_over_limit(store_bytes) {
-            let largest = (self.lock().iter())
+            let largest = (self.entries.lock().iter())
                 .filter(|entry| entry.response.is_some() && entry.held_bytes >= MIN_ABORTED_BYTES)
                 .max_by_key(|entry| entry.held_bytes)
                 .map(|entry| entry.id);
@@ -196,7 +197,7 @@ impl Pins {
 
     /// Aborts all responses, because the whole store is being replaced.
     pub(crate) fn abort_all(&self) {
-        let ids: Vec<u64> = self.lock().iter().map(|entry| entry.id).collect();
+        let ids: Vec<u64> = self.entries.lock().iter().map(|entry| entry.id).collect();
         for id in ids {
             self.abort(id);
         }
@@ -204,6 +205,7 @@ impl Pins {
 
     fn abort(&self, id: u64) -> bool {
         let response = self
+            .entries
             .lock()
             .iter()
             .find(|entry| entry.id == id)
@@ -228,15 +230,11 @@ impl Pins {
     }
 
     fn update(&self, change: impl FnOnce(&mut Vec<Entry>)) {
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         change(&mut entries);
         let total: u64 = entries.iter().map(|entry| entry.exclusive_bytes.min(entry.max)).sum();
         let largest = entries.iter().map(|entry| entry.held_bytes.min(entry.max)).max();
         self.pinned_bytes.store(total.max(largest.unwrap_or(0)), Relaxed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -270,7 +268,7 @@ trait Abort: Send + Sync {
 
 impl<S: Send> Abort for Mutex<Slot<S>> {
     fn try_abort(&self) -> bool {
-        let Ok(mut slot) = self.try_lock() else { return false };
+        let Some(mut slot) = self.try_lock() else { return false };
         let response = slot.response.take();
         let waker = slot.waker.take();
         drop(slot);

@@ -4,9 +4,10 @@
 //! even those that keep up. A compaction of older history keeps nothing.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use mutex::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -58,7 +59,7 @@ impl HistoryReader {
         let has_events = |earlier: &&Snapshot| {
             from <= earlier.revision() && earlier.mvcc.check_watch(from).is_ok()
         };
-        lock(&self.0).retained.iter().map(|retained| &retained.store).find(has_events).cloned()
+        self.0.lock().retained.iter().map(|retained| &retained.store).find(has_events).cloned()
     }
 }
 
@@ -69,7 +70,7 @@ impl RecentHistory {
 
     /// Records that the watchers have been notified of `revision`.
     pub(crate) fn note_published(&self, revision: Revision, now: Instant) {
-        let published = &mut lock(&self.state).published;
+        let published = &mut self.state.lock().published;
         // The last entry is replaced until it is `RESOLUTION` later than the one before it.
         let before_last = published.len().checked_sub(2).map(|index| published[index].at);
         if before_last.is_some_and(|at| now < at + RESOLUTION) {
@@ -84,7 +85,7 @@ impl RecentHistory {
     /// Retains `store` if a compaction at `at` could overtake a watcher that is not lagging. Returns
     /// true if any store is retained.
     pub(super) fn prepare_compaction(&self, at: Revision, store: &Store, now: Instant) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         // A watcher that is not lagging has read everything published before the grace period.
         let settled = state.published.iter().rfind(|published| now >= published.at + GRACE);
         let is_covered = settled.is_some_and(|settled| at <= settled.revision)
@@ -102,22 +103,20 @@ impl RecentHistory {
     /// Releases each retained store after [`GRACE`]. It never returns.
     pub(crate) async fn release_expired(&self) {
         loop {
-            let next = lock(&self.state).retained.front().map(|retained| retained.until);
+            let next = self.state.lock().retained.front().map(|retained| retained.until);
             match next {
                 Some(until) => tokio::time::sleep_until(until).await,
                 None => self.has_retained.notified().await,
             }
             // Dropping a large store takes long, so it happens without the lock.
-            let expired = lock(&self.state)
+            let expired = self
+                .state
+                .lock()
                 .retained
                 .pop_front_if(|retained| retained.until <= Instant::now());
             drop(expired);
         }
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

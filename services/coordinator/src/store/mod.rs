@@ -76,6 +76,7 @@ pub use range::{Page, PageLimit, RangeQuery, RangeResult, RevisionFilter, SortOr
 pub use registration::{Deregistered, Registered, Registration};
 pub use restore::Restoring;
 pub(crate) use scan::{RangeReads, RangeRecords, RangeScan};
+pub(crate) use snapshot::SnapshotEncoder;
 pub use snapshot::SnapshotError;
 pub use txn::{Compare, Delete, Op, OpResult, Operand, Put, Relation, Txn, TxnError, TxnResult};
 pub use validate::{Overlaps, TxnInvalid};

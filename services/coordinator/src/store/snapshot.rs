@@ -22,16 +22,17 @@ use imbl::OrdSet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Store;
 use super::auth::Auth;
 use super::command::AlarmKind;
 use super::consul::Timers;
 use super::gaps::Gaps;
 use super::idempotency::Requests;
 use super::ids::{LeaseId, Revision};
+use super::key::Key;
 use super::lease::{Lease, Leases};
 use super::mvcc::{Mvcc, Record};
 use super::snapshot_input::SnapshotInput;
+use super::{Snapshot, Store};
 
 const VERSION: u8 = 6;
 /// The first version with Consul timers.
@@ -315,6 +316,41 @@ impl Store {
     }
 }
 
+/// Produces the bytes of [`Store::encode`] in steps, between which the caller may wait.
+pub(crate) struct SnapshotEncoder {
+    store: Snapshot,
+    /// The key of the next record and its index in that key's history. `None` before the first step.
+    next: Option<(Key, usize)>,
+}
+
+impl SnapshotEncoder {
+    pub(crate) const fn new(store: Snapshot) -> Self {
+        Self { store, next: None }
+    }
+
+    /// Appends to `buffer` until it has at least `min_bytes`. Returns `None` at the end of the
+    /// snapshot.
+    pub(crate) fn fill(self, buffer: &mut Vec<u8>, min_bytes: usize) -> Option<Self> {
+        let Self { store, next } = self;
+        if next.is_none() {
+            buffer.extend_from_slice(&store.encode_head());
+        }
+        let (first_key, mut start) = next.unwrap_or_else(|| (Key::from(""), 0));
+        for (key, history) in store.mvcc.keys.range(first_key..) {
+            for (record, index) in history.iter_from(start).zip(start..) {
+                if buffer.len() >= min_bytes {
+                    let next = Some((key.clone(), index));
+                    return Some(Self { store: Snapshot::clone(&store), next });
+                }
+                *buffer = write(&**record, std::mem::take(buffer));
+            }
+            start = 0;
+        }
+        buffer.extend_from_slice(&store.encode_tail());
+        None
+    }
+}
+
 fn write(data: &impl Serialize, buffer: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(data, buffer).expect("serializing a snapshot cannot fail")
 }
@@ -355,6 +391,25 @@ mod tests {
         store.apply(at(9_000), Command::Tick);
         let remaining_ms = store.leases.get(LeaseId(7)).unwrap().deadline_ms - store.now_ms();
         assert_eq!(remaining_ms, 1_500);
+    }
+
+    #[test]
+    fn steps_of_any_size_produce_same_bytes() {
+        let mut store = Store::default();
+        for key in ["a", "b", "b", "b", "c", "d", "d"] {
+            store.apply(STAMP, put(key));
+        }
+        let expected = store.encode();
+        let store = Snapshot::new(store);
+        for step_bytes in 1..=expected.len() {
+            let mut actual = Vec::new();
+            let mut next = Some(SnapshotEncoder::new(Snapshot::clone(&store)));
+            while let Some(encoder) = next {
+                let min_bytes = actual.len() + step_bytes;
+                next = encoder.fill(&mut actual, min_bytes);
+            }
+            assert_eq!(actual, expected, "steps of {step_bytes} bytes");
+        }
     }
 
     #[test]

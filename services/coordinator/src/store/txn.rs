@@ -422,6 +422,7 @@ mod tests {
 
     /// The decoders of both APIs allow at most 50 levels.
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test needs a thread with a small stack")]
     fn deeply_nested_txn_fits_small_stack() {
         let run = || {
             let txn = (0..50)

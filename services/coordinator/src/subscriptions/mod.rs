@@ -15,9 +15,10 @@ mod range_index;
 mod range_waiter;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use mutex::Mutex;
 use telemetry::metrics::{Counter, Registry};
 use tokio::sync::Notify;
 
@@ -120,7 +121,7 @@ impl Subscriptions {
             parked: HashMap::new(),
             woken: BTreeMap::new(),
         };
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         let id = state.next_id;
         state.next_id += 1;
         state.subscribers.insert(id, subscriber);
@@ -130,7 +131,7 @@ impl Subscriptions {
     }
 
     pub(crate) fn has_subscribers(&self) -> bool {
-        !self.lock().subscribers.is_empty()
+        !self.0.state.lock().subscribers.is_empty()
     }
 
     /// Makes an idle publisher publish the changes that it has held back.
@@ -146,18 +147,18 @@ impl Subscriptions {
     /// this.
     pub(crate) async fn publish(&self, store: Snapshot, history: HistoryReader) -> Load {
         let from = {
-            let mut state = self.lock();
+            let mut state = self.0.state.lock();
             state.matched = Some(Vec::new());
             state.published.revision().next()
         };
         if store.revision().next() < from {
             // The store is a placeholder. The next publication cannot tell how far the parked
             // watches have come, so they must record that now.
-            self.lock().match_all(from);
+            self.0.state.lock().match_all(from);
         } else {
             self.match_changes(&store, from, &history).await;
         }
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         let previous = std::mem::replace(&mut state.published, store);
         let woken = state.wake_matched();
         if state.published.auth.rights() != previous.auth.rights() {
@@ -177,16 +178,16 @@ impl Subscriptions {
         let all =
             WatchFilter { range: KeyRange::all(), puts: true, deletes: true, previous: false };
         let mut position = Position::start_of(from);
-        while position.revision <= store.revision() && !self.lock().index.is_empty() {
+        while position.revision <= store.revision() && !self.0.state.lock().index.is_empty() {
             let earlier = history.before_compaction(position.revision, store);
             let source = earlier.as_deref().unwrap_or(store);
             let Ok((batch, next)) = source.mvcc.events_at(position, &all, BATCH) else {
                 // The changes are unknown. Each watch finds out whether it can continue.
-                self.lock().match_all(position.revision);
+                self.0.state.lock().match_all(position.revision);
                 return;
             };
             {
-                let mut state = self.lock();
+                let mut state = self.0.state.lock();
                 for event in &batch.events {
                     state.match_change(&event.record, store);
                 }
@@ -200,13 +201,9 @@ impl Subscriptions {
 
     /// Ends the waits of all subscribers, because no store will be published any more.
     pub(crate) fn close(&self) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         state.is_closed = true;
         state.notify_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -303,7 +300,7 @@ pub(crate) struct Subscriber {
 impl Subscriber {
     /// Returns the published store, and the watches that were woken since the last call.
     pub(crate) fn poll(&self) -> Publication {
-        let mut state = self.subscriptions.lock();
+        let mut state = self.subscriptions.0.state.lock();
         let subscriber = state.subscribers.get_mut(&self.id);
         let woken = subscriber.map(|own| std::mem::take(&mut own.woken)).unwrap_or_default();
         let store = Arc::clone(&state.published);
@@ -313,13 +310,13 @@ impl Subscriber {
     /// Returns the published store. Unlike that of [`poll`](Self::poll), it may have changes for
     /// the watches that the subscriber regards as parked.
     pub(crate) fn published(&self) -> Snapshot {
-        Arc::clone(&self.subscriptions.lock().published)
+        Arc::clone(&self.subscriptions.0.state.lock().published)
     }
 
     /// Parks a watch that is not parked and has read all changes before the revision `next`. If
     /// that revision has been published meanwhile, the watch is woken immediately.
     pub(crate) fn park(&self, watch_id: WatchId, range: &KeyRange, next: Revision) {
-        let mut state = self.subscriptions.lock();
+        let mut state = self.subscriptions.0.state.lock();
         if next > state.published.revision() {
             state.park(self.id, watch_id, range);
         } else if let Some(subscriber) = state.subscribers.get_mut(&self.id) {
@@ -329,12 +326,12 @@ impl Subscriber {
 
     /// Parks a watch that is not parked until a later publication changes a key in `range`.
     fn park_at_published(&self, watch_id: WatchId, range: &KeyRange) {
-        self.subscriptions.lock().park(self.id, watch_id, range);
+        self.subscriptions.0.state.lock().park(self.id, watch_id, range);
     }
 
     /// Forgets a watch, so that its ID can be used again.
     pub(crate) fn remove(&self, watch_id: WatchId) {
-        let mut state = self.subscriptions.lock();
+        let mut state = self.subscriptions.0.state.lock();
         let Some(subscriber) = state.subscribers.get_mut(&self.id) else { return };
         subscriber.woken.remove(&watch_id);
         if let Some(watch) = subscriber.parked.remove(&watch_id) {
@@ -345,7 +342,7 @@ impl Subscriber {
 
     /// Requests one notification for when another store than `store` has been published.
     pub(crate) fn notify_after(&self, store: &Snapshot) {
-        let mut state = self.subscriptions.lock();
+        let mut state = self.subscriptions.0.state.lock();
         if Arc::ptr_eq(&state.published, store) {
             state.awaiting_publication.insert(self.id);
         } else {
@@ -356,7 +353,7 @@ impl Subscriber {
     /// Waits until a watch is woken or permissions change. It may also return without a reason.
     /// Returns `None` when the node stops.
     pub(crate) async fn notified(&self) -> Option<()> {
-        if self.subscriptions.lock().is_closed {
+        if self.subscriptions.0.state.lock().is_closed {
             return None;
         }
         self.notify.notified().await;
@@ -366,7 +363,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        let mut state = self.subscriptions.lock();
+        let mut state = self.subscriptions.0.state.lock();
         state.awaiting_publication.remove(&self.id);
         state.busy.remove(&self.id);
         let Some(subscriber) = state.subscribers.remove(&self.id) else { return };

@@ -7,9 +7,10 @@
 //! **Invariant:** a chunk is returned only for a store with the history that it was encoded from.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use mutex::Mutex;
 
 use crate::store::{
     Batch, BatchLimit, Event, HistoryCompacted, Position, Record, Revision, Store, WatchFilter,
@@ -133,7 +134,7 @@ impl WatchCache {
         let spec = Arc::clone(spec);
         let entry = CacheEntry { spec, from, encoded, last, next: batch.next, witness };
         let read = entry.read();
-        self.lock().insert(entry);
+        self.0.lock().insert(entry);
         Ok(read)
     }
 
@@ -144,11 +145,7 @@ impl WatchCache {
         let is_next = |entry: &&CacheEntry| {
             entry.from == from && entry.spec == *spec && entry.matches_history(store)
         };
-        self.lock().entries.iter().rev().find(is_next).map(CacheEntry::read)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().entries.iter().rev().find(is_next).map(CacheEntry::read)
     }
 }
 
@@ -293,7 +290,7 @@ mod tests {
             read_keys(&cache, &spec(KeyRange::all(), Encoding::Message { watch_id }), 2, &store);
         }
         let usage = |cache: &WatchCache| {
-            let contents = cache.lock();
+            let contents = cache.0.lock();
             (contents.entries.len(), contents.bytes)
         };
         assert_eq!(usage(&cache), (MAX_ENTRIES, MAX_ENTRIES));

@@ -15,6 +15,7 @@ async fn resign(server: &Server, lease: &Value) -> Response {
 }
 
 /// Starts a campaign in the background and waits until it is in the wait queue.
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn enqueue_candidate(
     server: &Server,
     calls: &mut JoinSet<Value>,

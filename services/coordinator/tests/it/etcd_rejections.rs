@@ -47,6 +47,7 @@ async fn expired_deadline_returns_deadline_exceeded() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn overload_returns_resource_exhausted() {
     let mut config = Config::default();
     config.base.limits.max_in_flight = 1;

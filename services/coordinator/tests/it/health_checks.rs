@@ -8,6 +8,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use crate::server::Server;
 
 /// Starts an instance that sends `response` to every request and keeps the connection open.
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 pub(crate) async fn instance(response: &'static str) -> (u16, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();

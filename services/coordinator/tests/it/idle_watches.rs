@@ -157,6 +157,7 @@ async fn watches_that_start_during_writes_receive_every_change_of_their_key_in_o
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn write_wakes_no_lock_waiter_until_its_predecessor_leaves() {
     const WAITERS: usize = 20;
     let server = Server::start().await;

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use crate::cluster_fixture::{Node, body_of, send, start_all, status_of};
 
 /// Relays peer connections, but closes those of snapshot downloads while `is_blocking`.
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn relay(listener: TcpListener, target: SocketAddr, is_blocking: Arc<AtomicBool>) {
     let mut connections = JoinSet::new();
     while let Ok((mut client, _)) = listener.accept().await {
@@ -68,6 +69,7 @@ async fn write_until_compacted(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn member_that_waits_for_snapshot_rejects_requests_without_applying_them() {
     let mut nodes = ["a", "b", "c"].map(Node::new);
     let is_blocking = Arc::new(AtomicBool::new(true));

@@ -36,6 +36,7 @@ async fn lease_count(server: &Server) -> usize {
 struct PendingCalls(JoinSet<(&'static str, u16, Value)>);
 
 impl PendingCalls {
+    #[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
     fn start(&mut self, name: &'static str, request: reqwest::RequestBuilder) {
         self.0.spawn(async move {
             let response = request.send().await.unwrap();

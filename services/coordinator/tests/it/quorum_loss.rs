@@ -47,6 +47,7 @@ async fn node_with_stalled_disk_ends_all_streams_leaves_quorum_and_rejoins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn streams_and_waits_end_without_leader_unless_etcd_client_omits_hasleader() {
     let [mut a, mut b, mut c] = three_nodes().await;
     let lock = json!({ "lease": a.grant(600).await });

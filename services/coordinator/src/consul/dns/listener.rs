@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chassis::wire::{self, CloseReason, Frame, Input, Protocol, Reply};
 use chassis::{Caller, Context, ServiceSettings, StartError};
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -63,7 +63,7 @@ impl DnsSockets {
                 tracing::info!(%address, "serving DNS over UDP and TCP");
             }
             let serving = Arc::clone(&udp_server).serve(socket);
-            context.tasks.spawn_until(context.draining.clone(), serving);
+            context.tasks.spawn_until("dns_udp_listener", context.draining.clone(), serving);
         }
         serve_tcp(server, self.tcp, context);
     }
@@ -108,7 +108,7 @@ impl UdpServer {
             let server = Arc::clone(&self.server);
             let socket = Arc::clone(&socket);
             let query = buffer[..len].to_vec();
-            self.tasks.spawn_until(self.stop.clone(), async move {
+            self.tasks.spawn_for_request_until("dns_query", self.stop.clone(), async move {
                 if let Some(response) = server.respond(&query, Transport::Udp, client).await {
                     // The client retries if the response is lost.
                     let _lost = socket.send_to(&response, client).await;

@@ -3,7 +3,9 @@
 //! **Invariant:** an entry is returned only while everything that it was built from is unchanged.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use mutex::Mutex;
 
 use super::targets::TargetSet;
 use crate::consul::{Agent, index_floor};
@@ -63,13 +65,13 @@ impl TargetCache {
         version: Version,
         build: impl FnOnce() -> TargetSet,
     ) -> Arc<TargetSet> {
-        if let Some(cached) = self.lock().entries.get(&selector)
+        if let Some(cached) = self.0.lock().entries.get(&selector)
             && cached.version == version
         {
             return Arc::clone(&cached.targets);
         }
         let targets = Arc::new(build());
-        let mut contents = self.lock();
+        let mut contents = self.0.lock();
         if let Some(outdated) = contents.entries.remove(&selector) {
             contents.bytes -= outdated.targets.bytes;
         }
@@ -83,9 +85,5 @@ impl TargetCache {
                 .insert(selector, CachedTargets { version, targets: Arc::clone(&targets) });
         }
         targets
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -174,7 +174,11 @@ async fn member(agent: &Agent, server: &Server) -> Value {
 /// Clients parse the address of a member as an IP address. IPv4 is preferred. Returns `None` if the
 /// lookup fails or times out, and the caller then reports what it has.
 async fn resolve(host: &str) -> Option<IpAddr> {
-    let lookup = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
+    if let Ok(address) = host.parse() {
+        return Some(address);
+    }
+    let authority = format!("{host}:0");
+    let lookup = tokio::time::timeout(RESOLVE_TIMEOUT, runtime::net::lookup_host(&authority)).await;
     let Ok(Ok(addresses)) = lookup else { return None };
-    addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6)
+    addresses.iter().map(std::net::SocketAddr::ip).min_by_key(IpAddr::is_ipv6)
 }

@@ -122,7 +122,7 @@ async fn measure(
     if reads.is_complete() {
         return build(&mut reads);
     }
-    let built = erased::spawn_blocking(move || build(&mut reads)).await;
+    let built = runtime::spawn_blocking("build_response", move || build(&mut reads)).await;
     built.map_err(|error| EtcdError::internal(&error))?
 }
 

@@ -127,7 +127,7 @@ pub(super) async fn hash(
 ) -> Result<Reply<HashResponse>, EtcdError> {
     let store = admin_snapshot(&app).await?;
     let header = app.header(store.revision());
-    let hash = erased::spawn_blocking(move || store.digest())
+    let hash = runtime::spawn_blocking("hash_store", move || store.digest())
         .await
         .map_err(|error| EtcdError::internal(&error))?;
     Ok(app.reply(HashResponse { header, hash }))
@@ -141,7 +141,7 @@ pub(super) async fn hash_kv(
     let header = app.header(store.revision());
     let revision = convert::revision(request.revision);
     let compact_revision = Int(store.last_compaction().map_or(-1, |at| at.0.cast_signed()));
-    let hashed = erased::spawn_blocking(move || store.mvcc.keys_hash(revision))
+    let hashed = runtime::spawn_blocking("hash_keys", move || store.mvcc.keys_hash(revision))
         .await
         .map_err(|error| EtcdError::internal(&error))??;
     Ok(app.reply(HashKvResponse {

@@ -120,6 +120,7 @@ async fn wait_outlasts_request_timeout_and_ends_with_usual_response() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn drain_ends_wait_with_current_result() {
     let mut consul = populated().await;
     let waiting =
