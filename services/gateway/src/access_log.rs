@@ -203,7 +203,7 @@ impl AccessLog {
                 Ok(file) => current.store(Arc::new(file)),
                 Err(error) => tracing::error!(path, %error, "cannot reopen the access log"),
             };
-            let _ = erased::spawn_blocking(reopen).await;
+            let _ = runtime::spawn_blocking("reopen_access_log", reopen).await;
         }
     }
 }

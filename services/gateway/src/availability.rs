@@ -11,11 +11,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::{AvailabilityView, OutageView};
 use chassis::clock::Clock;
+use mutex::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -154,13 +155,13 @@ impl Availability {
 
     /// Returns the statistics for `/v1/availability`, sorted by service name.
     pub(crate) fn view(&self) -> Vec<AvailabilityView> {
-        self.lock().iter().map(|(service, record)| record.view(service)).collect()
+        self.records.lock().iter().map(|(service, record)| record.view(service)).collect()
     }
 
     /// Samples every upstream. Returns true if the state of any changed.
     fn sample(&self, gateway: &Gateway, now_ms: u64) -> bool {
         let is_loading = gateway.shared.table.load().is_loading;
-        let mut records = self.lock();
+        let mut records = self.records.lock();
         let mut changed = false;
         if !is_loading {
             let is_present = |name: &str| gateway.upstreams().get(name).is_some();
@@ -189,13 +190,9 @@ impl Availability {
 
     async fn save(&self) {
         let Some(file) = &self.file else { return };
-        let text =
-            serde_json::to_vec(&*self.lock()).expect("availability records serialize to JSON");
+        let text = serde_json::to_vec(&*self.records.lock())
+            .expect("availability records serialize to JSON");
         store(file, text).await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Record>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

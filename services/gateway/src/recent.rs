@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};
-use std::sync::{Mutex, PoisonError};
+
+use mutex::Mutex;
 
 /// The number of keys in each of the two generations.
 const GENERATION_KEYS: usize = 4096;
@@ -32,7 +33,7 @@ impl<V> RecentMap<V> {
     /// Lets `access` read, set or remove the value of `key`.
     pub(crate) fn with<T>(&self, key: impl Hash, access: impl FnOnce(&mut Option<V>) -> T) -> T {
         let key = self.hasher.hash_one(key);
-        let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut generations = self.generations.lock();
         let Generations { current, previous } = &mut *generations;
         let mut value = current.remove(&key).or_else(|| previous.remove(&key));
         let result = access(&mut value);

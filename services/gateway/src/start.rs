@@ -14,8 +14,8 @@ use chassis::error_formats::Render;
 use chassis::{Context, Service, StartError};
 use client::etcd::{CLUSTER_PREFIX, Discovery, Etcd, Mirror};
 use client::webhook::{AddressPolicy, Caller};
-use erased::SpawnErased as _;
 use futures_util::FutureExt as _;
+use runtime::Spawn as _;
 use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 use utoipa::OpenApi as _;
@@ -91,7 +91,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let gateway = build_gateway(&context)?;
     let file = watch_routes_file(&context)?;
     let (dns, resolver) = DnsResolver::new();
-    tasks.spawn_until(stop.clone(), resolver);
+    tasks.spawn_until("resolve_names", stop.clone(), resolver);
     let sources = Sources {
         configured: static_endpoints(config)?,
         services: services.clone(),
@@ -110,7 +110,8 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     maintain_upstreams(&gateway, sources, prober, &context).await;
     let availability = Availability::open(&config.base.data_dir);
     let clock = context.clock.clone();
-    tasks.spawn_erased(availability.clone().run(gateway.clone(), clock.clone(), stop.clone()));
+    let sampling = availability.clone().run(gateway.clone(), clock.clone(), stop.clone());
+    tasks.spawn_essential("sample_availability", sampling);
 
     let trust = Arc::new(trust("pool.ca_file", &config.pool.ca_file)?);
     let data = ui::DataSources {
@@ -193,15 +194,15 @@ async fn maintain_upstreams(
     prober.probe_all(gateway).await;
     sources.apply(gateway);
     health_check::run_first_round(gateway.upstreams()).await;
-    tasks.spawn_until(stop.clone(), prober.run(gateway.clone()));
-    tasks.spawn_erased(discovery::run(gateway.clone(), sources, stop.clone()));
+    tasks.spawn_until("probe_clusters", stop.clone(), prober.run(gateway.clone()));
+    tasks.spawn_essential("discovery", discovery::run(gateway.clone(), sources, stop.clone()));
     for service in SERVICES {
         let reader = discovery::operations::run(gateway.clone(), service);
-        tasks.spawn_until(stop.clone(), reader);
+        tasks.spawn_until("read_operations", stop.clone(), reader);
     }
     let gateway = gateway.clone();
-    let stop = stop.clone();
-    tasks.spawn_erased(async move { health_check::run(gateway.upstreams(), stop).await });
+    let checking = async move { health_check::run(gateway.upstreams()).await };
+    tasks.spawn_until("schedule_health_checks", stop.clone(), checking);
 }
 
 /// Starts the worker for asynchronous calls, and returns the handle that stores them.
@@ -218,9 +219,8 @@ fn start_async_calls(rpc: &Rpc, context: &Context<Settings>) -> Result<AsyncCall
         clock: context.clock.clone(),
         budget: context.budget().clone(),
         tasks: context.tasks.clone(),
-        draining: context.draining.clone(),
     };
-    context.tasks.spawn_erased(worker.run());
+    context.tasks.spawn_until("consume_async_calls", context.draining.clone(), worker.run());
     Ok(async_calls)
 }
 
@@ -266,11 +266,10 @@ fn discover(mirror: &Mirror, context: &Context<Settings>) -> Discovery {
     let check =
         context.health.check("coordinator", "waiting for the first response from the coordinator");
     let loading = discovery.clone();
-    tasks.spawn_erased(async move {
-        if stop.run_until_cancelled(loading.ready()).await.is_some() {
-            // The last known state is served from now on, even without the coordinator.
-            check.pass();
-        }
+    tasks.spawn_until("await_discovery", stop, async move {
+        loading.ready().await;
+        // The last known state is served from now on, even without the coordinator.
+        check.pass();
     });
     discovery
 }
@@ -291,7 +290,7 @@ fn start_shared_limits(
         let node = context.node.clone();
         let publisher =
             shared_limits::publish_demand(take_demand, etcd, health, node, published.clone());
-        tasks.spawn_until(stop, publisher.untraced());
+        tasks.spawn_until("publish_demand", stop, publisher.untraced());
         published
     });
     SharedLimits::new(&context.node, published)
@@ -336,7 +335,7 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
     };
     if let Some(log) = shared.access_log.clone() {
         let reopening = log.reopen_on(context.reload_requests());
-        context.tasks.spawn_until(context.stop.clone(), reopening);
+        context.tasks.spawn_until("reopen_access_log", context.stop.clone(), reopening);
     }
     let gateway = Gateway { shared: Arc::new(shared), audience: Audience::Trusted };
     notices::watch_signing_keys(&context.health, &gateway);
@@ -372,7 +371,11 @@ fn watch_routes_file(
     let valid = context.metrics.gauge("gateway_routes_file_valid", help);
     notices::watch_routes_file(&context.health, valid.clone());
     let stop = context.stop.clone();
-    context.tasks.spawn_until(stop, file.follow(publish, valid, context.reload_requests()));
+    context.tasks.spawn_until(
+        "follow_routes_file",
+        stop,
+        file.follow(publish, valid, context.reload_requests()),
+    );
     Ok(contents)
 }
 

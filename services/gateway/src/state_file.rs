@@ -13,7 +13,7 @@ pub(crate) async fn store(file: &Path, text: Vec<u8>) {
         std::fs::write(&temporary, text)?;
         std::fs::rename(temporary, path)
     };
-    if let Ok(Err(error)) = erased::spawn_blocking(write).await {
+    if let Ok(Err(error)) = runtime::spawn_blocking("write_state_file", write).await {
         tracing::warn!(?file, %error, "cannot write the state file");
     }
 }

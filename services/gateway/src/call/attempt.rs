@@ -382,13 +382,13 @@ async fn send(
 }
 
 /// Returns the endpoint's guard if the request is public.
-fn exposure_guard<'a>(call: &Call, pick: &'a Pick) -> Option<&'a ExposureGuard> {
+fn exposure_guard<'a>(call: &Call, pick: &'a Pick) -> Option<&'a Arc<ExposureGuard>> {
     pick.endpoint.value.exposure.as_ref().filter(|_| call.plan.audience == Audience::Public)
 }
 
 /// Withholds the response of an endpoint that turns out to be a service without authentication.
 async fn verify_response(
-    guard: &ExposureGuard,
+    guard: &Arc<ExposureGuard>,
     endpoint: &str,
     response: Response<Incoming>,
     connection: Connection,

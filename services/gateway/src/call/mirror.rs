@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::headers::MIRRORED;
-use erased::SpawnErased as _;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
 use resilience::retry::{self, BodyState};
 use resilience::{Clock, SystemClock};
+use runtime::Spawn as _;
 use telemetry::trace::{InSpan as _, Span};
 use tokio::sync::Semaphore;
 
@@ -81,16 +81,15 @@ impl Mirrors {
         let mirrored = Box::new(Call::new(upstream, mirrored.head, mirrored.body, plan));
         let metrics = metrics.clone();
         let tasks = upstreams.tasks();
-        let stop = tasks.stop.clone();
         let span = Span::internal("mirror").subject(mirrored.upstream.name()).start();
-        tasks.tracker.spawn_erased(async move {
+        tasks.tracker.spawn_for_request_until("mirror", tasks.stop.clone(), async move {
             let exchange = async {
                 let Ok(mut response) = Box::pin(call(&mirrored, &metrics)).await else { return };
                 // Drain the body so that the connection can be reused.
                 while let Some(Ok(_)) = response.body_mut().frame().await {}
             };
             let exchange = exchange.in_span(&span);
-            let _ = stop.run_until_cancelled(tokio::time::timeout(TIMEOUT, exchange)).await;
+            let _ = tokio::time::timeout(TIMEOUT, exchange).await;
             drop(permit);
         });
     }

@@ -19,7 +19,7 @@ mod response_body;
 pub(crate) mod timeouts;
 mod upgrade;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::limit_overrides::is_grpc;
@@ -27,6 +27,7 @@ use chassis::proxy::DrainPeriod;
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
+use mutex::Mutex;
 use resilience::balance::{PickError, Tried};
 use resilience::retry::{self, BodyState, Decision, Failure, Repeat, Stop};
 use resilience::{Clock, SystemClock, system_random};

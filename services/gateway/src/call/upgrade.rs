@@ -4,17 +4,16 @@
 //! that trusted the request alone would let a client bypass it. The gateway ends a tunnel when it is
 //! idle or the drain period has expired, and a WebSocket then gets a Close frame in both directions.
 
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use chassis::chunk_reader::read_chunk;
-use erased::SpawnErased as _;
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, Response};
 use hyper::body::Incoming;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use runtime::Spawn as _;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
@@ -61,7 +60,7 @@ pub(crate) fn switch(
     head.headers.insert(UPGRADE, agreed);
     head.extensions.clear();
     let tasks = exchange.connection.tasks();
-    tasks.tracker.spawn_erased(async move {
+    tasks.tracker.spawn_for_request("tunnel", async move {
         let upstream = exchange.connection.switched(upstream);
         tokio::select! {
             () = tunnel.run(client, upstream) => (),
@@ -80,7 +79,7 @@ fn negotiate(
     response: &Response<Incoming>,
 ) -> Option<(OnUpgrade, HeaderValue)> {
     let Upgrade { protocol, client } = upgrade?;
-    let client = client.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+    let client = client.lock().take()?;
     let agreed = response.headers().get(UPGRADE).filter(|agreed| same_protocol(agreed, protocol));
     Some((client, agreed?.clone()))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::etcd::{Etcd, KeyValue, Mirror, Snapshot};
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -49,7 +49,7 @@ pub(crate) fn watch_prefix(
     let name = prefix.trim_end_matches('/').replace('/', "-");
     let file = directory.join(name).with_extension("json");
     let mirror = Mirror::resume(read(&file), etcd, prefix, tasks, stop.clone());
-    tasks.spawn_erased(persist(mirror.watch(), file, stop.clone()));
+    tasks.spawn_essential("persist_mirror", persist(mirror.watch(), file, stop.clone()));
     mirror
 }
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use chassis::Context;
 use chassis::clock::Clock;
 use client::etcd::Snapshot;
-use erased::SpawnErased as _;
 use futures_util::future::select_all;
+use runtime::Spawn as _;
 use tokio::sync::watch;
 
 use crate::config::Settings;
@@ -50,7 +50,7 @@ pub(crate) fn start(snapshots: Vec<watch::Receiver<Arc<Snapshot>>>, context: &Co
         )),
     });
     let monitor = monitor(snapshots, publish, context.clock.clone());
-    context.tasks.spawn_until(context.stop.clone(), monitor);
+    context.tasks.spawn_until("watch_staleness", context.stop.clone(), monitor);
 }
 
 async fn monitor(

@@ -1,9 +1,9 @@
 //! Tracks the progress of a request body that is still arriving while it is forwarded.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chassis::limit_overrides::UPLOAD_STEP_BYTES;
+use mutex::Mutex;
 use resilience::{Clock, SystemClock};
 
 /// An upload that takes longer than this determines the duration of its attempt.
@@ -41,18 +41,18 @@ impl UploadTracker {
     }
 
     pub(crate) fn get(&self) -> Upload {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     /// Records that the client has no data ready.
     pub(crate) fn pending(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).awaits_client = true;
+        self.0.lock().awaits_client = true;
     }
 
     /// Records a chunk of `len` bytes, or the end of the body.
     pub(crate) fn advanced(&self, len: usize, is_incomplete: bool) {
         let now = Some(SystemClock.now());
-        let mut upload = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut upload = self.0.lock();
         let step_bytes = upload.step_bytes + len;
         let is_step = step_bytes >= UPLOAD_STEP_BYTES || !is_incomplete;
         *upload = Upload {

@@ -1,6 +1,6 @@
 //! Converts a routed downstream request into an upstream call.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use chassis::deadline::Deadline;
 use chassis::limit_overrides::is_grpc;
@@ -9,6 +9,7 @@ use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Uri, Version};
 use hyper::upgrade::OnUpgrade;
+use mutex::Mutex;
 use resilience::retry::Repeat;
 
 use super::prefix::X_FORWARDED_PREFIX;

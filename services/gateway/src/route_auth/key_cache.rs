@@ -10,13 +10,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use erased::SpawnErased as _;
 use http::header::{ACCEPT, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Uri};
+use mutex::{Mutex, MutexGuard};
 use resilience::{Clock as _, SystemClock};
+use runtime::Spawn as _;
 use telemetry::metrics::{Counter, Family, Owner, Registry};
 use telemetry::trace::WithContext as _;
 use tokio::sync::{Semaphore, watch};
@@ -166,8 +167,7 @@ impl KeyCaches {
     }
 
     fn caches(&self) -> MutexGuard<'_, HashMap<CacheId, Weak<KeyCache>>> {
-        // Poisoning is harmless: a panic cannot leave the map inconsistent.
-        self.caches.lock().unwrap_or_else(PoisonError::into_inner)
+        self.caches.lock()
     }
 }
 
@@ -252,7 +252,7 @@ impl KeyCache {
             let result = stop.run_until_cancelled(cache.fetch_after_cooldown()).await;
             cache.publish(result.unwrap_or_else(|| Err("the gateway is stopping".to_owned())));
         };
-        self.pool.tasks().tracker.spawn_erased(task.untraced());
+        self.pool.tasks().tracker.spawn_essential("fetch_jwks", task.untraced());
     }
 
     async fn fetch_after_cooldown(&self) -> Result<KeySet, String> {

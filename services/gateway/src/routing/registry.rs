@@ -20,8 +20,8 @@ use chassis::problem::Problem;
 use chassis::resource::{ETag, WriteOptions};
 use client::Outcome;
 use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, TxnOp, TxnRequest};
-use erased::SpawnErased as _;
 use http::StatusCode;
+use runtime::Spawn as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -224,10 +224,8 @@ impl<T: Document> Registry<T> {
     ) -> Self {
         let (publish, documents) = watch::channel(Arc::default());
         if let Some(mirror) = mirror {
-            let stop = stop.clone();
-            tasks.spawn_erased(async move {
-                let following = follow(mirror.watch(), prefix, features, invalid, publish);
-                stop.run_until_cancelled(following).await;
+            tasks.spawn_until("follow_registry", stop.clone(), async move {
+                follow(mirror.watch(), prefix, features, invalid, publish).await;
             });
         }
         Self { prefix, etcd, features, documents, applied_revision: None }

@@ -122,7 +122,9 @@ impl RoutesFile {
 
     /// Reloads the file. Returns `None` if it is unchanged.
     async fn reload(&mut self) -> Option<Result<FileContents, FileError>> {
-        let text = match tokio::fs::read(&self.path).await {
+        let path = self.path.clone();
+        let read = runtime::spawn_blocking("read_routes_file", move || std::fs::read(path));
+        let text = match read.await.ok()? {
             Ok(text) => text,
             // A deployment may remove the file before replacing it. Report that only once.
             Err(error) => {

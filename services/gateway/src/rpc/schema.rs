@@ -1,9 +1,10 @@
 //! JSON Schema validation of a call's `data`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use jsonschema::Validator;
+use mutex::Mutex;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -50,13 +51,12 @@ impl Schemas {
     }
 
     fn validator(&self, method: &str, schema: &Value) -> Result<Arc<Validator>, String> {
-        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(cached) = lock().get(method).filter(|cached| cached.schema == *schema) {
+        if let Some(cached) = self.0.lock().get(method).filter(|cached| cached.schema == *schema) {
             return Ok(Arc::clone(&cached.validator));
         }
         let validator = Arc::new(compile(schema)?);
         let cached = CachedSchema { schema: schema.clone(), validator: Arc::clone(&validator) };
-        lock().insert(method.to_owned(), cached);
+        self.0.lock().insert(method.to_owned(), cached);
         Ok(validator)
     }
 }

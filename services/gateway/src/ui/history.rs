@@ -3,8 +3,10 @@
 //! Queues and topics are sampled only while a page shows them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use mutex::Mutex;
 
 const RETENTION: Duration = Duration::from_mins(10);
 /// A sample that follows the previous one more closely is dropped.
@@ -39,8 +41,7 @@ struct Point {
 impl History {
     /// Adds a sample to the series `name` and returns the series.
     pub(super) fn record(&self, name: &str, now: Instant, counts: &[f64]) -> Series {
-        // Poisoning is harmless: a panic cannot leave the map inconsistent.
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if all.len() >= MAX_SERIES && !all.contains_key(name) {
             all.clear();
         }

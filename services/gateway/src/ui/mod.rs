@@ -63,7 +63,7 @@ use chassis::{Context, StartError};
 use client::TlsConfig;
 use client::etcd::Services;
 use diagnosis::Fetcher;
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 
@@ -144,7 +144,9 @@ impl Dashboard {
             fetcher: dashboard.fetcher.with_authorization(token),
             dashboard: dashboard.clone(),
         };
-        context.tasks.spawn_erased(monitor.run(context.stop.clone()).untraced());
+        context
+            .tasks
+            .spawn_essential("monitor_nodes", monitor.run(context.stop.clone()).untraced());
         Ok(dashboard)
     }
 }

@@ -9,11 +9,12 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api::gateway::UpstreamList;
 use api::replica::Role;
 use diagnosis::{NodeReport, Nodes, SERVICES, Target};
+use mutex::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::state_file::store;
@@ -68,7 +69,7 @@ impl Roster {
     }
 
     pub(super) fn entries(&self) -> Vec<RosterEntry> {
-        self.lock().clone()
+        self.entries.lock().clone()
     }
 
     /// Writes the roster if it differs from `saved`, and updates `saved`.
@@ -84,13 +85,13 @@ impl Roster {
     }
 
     pub(super) fn forget(&self, service: &str, name: &str) {
-        self.lock().retain(|entry| entry.service != service || entry.name != name);
+        self.entries.lock().retain(|entry| entry.service != service || entry.name != name);
     }
 
     /// Remembers the registered nodes, and returns all endpoints and all remembered nodes.
     pub(super) fn targets(&self, upstreams: &UpstreamList, now_ms: u64) -> Vec<Target> {
         let mut targets = Target::of_upstreams(upstreams);
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         for target in targets.iter_mut().filter(|target| !target.is_conflicting()) {
             remember_endpoint(&mut entries, target);
             // A static endpoint has no name of its own, but an earlier report may have named its URL.
@@ -124,7 +125,7 @@ impl Roster {
 
     /// Records the result of a liveness probe of a gateway.
     pub(super) fn record_probe(&self, gateway: &Target, responded: bool, now_ms: u64) {
-        if let Some(entry) = self.lock().iter_mut().find(|entry| entry.is(gateway)) {
+        if let Some(entry) = self.entries.lock().iter_mut().find(|entry| entry.is(gateway)) {
             if responded {
                 entry.failing_since_ms = None;
             } else {
@@ -135,7 +136,7 @@ impl Roster {
 
     /// Adds the members that the nodes report, and drops the nodes that were removed.
     pub(super) fn reconcile(&self, nodes: &Nodes) {
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         let endpoints: Vec<&NodeReport> =
             nodes.served().filter(|report| report.target.endpoint.is_some()).collect();
         for Membership { service, group, members } in memberships(nodes) {
@@ -160,10 +161,6 @@ impl Roster {
                 entry.group = Some(status.group.clone());
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<RosterEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

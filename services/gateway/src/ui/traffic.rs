@@ -34,7 +34,8 @@ impl Dashboard {
     /// Encoding takes milliseconds with many routes, so it runs off the request threads.
     pub(super) async fn encoded_metrics(&self) -> String {
         let metrics = self.metrics.clone();
-        let encoding = erased::spawn_blocking(move || metrics.encode(Format::OpenMetrics));
+        let encoding =
+            runtime::spawn_blocking("encode_metrics", move || metrics.encode(Format::OpenMetrics));
         encoding.await.unwrap_or_default()
     }
 }

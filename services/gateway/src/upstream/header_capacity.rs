@@ -3,10 +3,10 @@
 //! **Invariant:** a rejection applies only to the same claims. A client can provoke one, and must not
 //! remove the claims header from the requests of other users.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::HeaderValue;
+use mutex::{Mutex, MutexGuard};
 
 use crate::recent::RecentMap;
 
@@ -57,6 +57,6 @@ impl HeaderCapacity {
     }
 
     fn accepted(&self) -> MutexGuard<'_, Option<ObservedSize>> {
-        self.largest_accepted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.largest_accepted.lock()
     }
 }

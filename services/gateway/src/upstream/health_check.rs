@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use api::gateway::latest::RouteSpec;
 use bytes::Bytes;
 use chassis::grpc;
-use erased::{SpawnErased as _, join_all};
+use erased::join_all;
 use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::response::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
 use prost::Message as _;
 use resilience::{Clock, SystemClock};
+use runtime::Spawn as _;
 use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 
 use super::address::Address;
 use super::fetch::fetch;
@@ -145,16 +145,13 @@ pub(crate) async fn run_first_round(upstreams: &Upstreams) {
     let _ = tokio::time::timeout(FIRST_ROUND_TIMEOUT, join_all(round.checks)).await;
 }
 
-/// Checks every endpoint that has a health check, until `stop` is cancelled.
-pub(crate) async fn run(upstreams: &Upstreams, stop: CancellationToken) {
-    while !stop.is_cancelled() {
+/// Checks every endpoint that has a health check. It never returns.
+pub(crate) async fn run(upstreams: &Upstreams) {
+    loop {
         let pause = start_due_checks(upstreams, SystemClock.now()).pause;
-        let wait = async {
-            tokio::time::sleep(MIN_PAUSE).await;
-            let changed = upstreams.checks_changed.notified();
-            let _ = tokio::time::timeout(pause.saturating_sub(MIN_PAUSE), changed).await;
-        };
-        stop.run_until_cancelled(wait).await;
+        tokio::time::sleep(MIN_PAUSE).await;
+        let changed = upstreams.checks_changed.notified();
+        let _ = tokio::time::timeout(pause.saturating_sub(MIN_PAUSE), changed).await;
     }
 }
 
@@ -183,7 +180,11 @@ fn start_due_checks(upstreams: &Upstreams, now: Instant) -> Round {
                     checks_changed.notify_one();
                 }
             });
-            round.checks.push(tasks.tracker.spawn_until(tasks.stop.clone(), checking));
+            round.checks.push(tasks.tracker.spawn_until(
+                "health_check",
+                tasks.stop.clone(),
+                checking,
+            ));
         }
     }
     round

@@ -3,8 +3,10 @@
 //! An endpoint that has passed its check is ejected after two failures in a row. One that has never
 //! passed is probably still starting: its first failure ejects it, and it is checked again sooner.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use mutex::Mutex;
 
 use super::Endpoint;
 use super::health_check::HealthCheck;
@@ -49,10 +51,6 @@ pub(super) enum Transition {
     Restored,
 }
 
-fn lock(endpoint: &Endpoint) -> MutexGuard<'_, Progress> {
-    endpoint.value.health.progress.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Returns true if the endpoint's checks allow it to get traffic.
 pub(super) fn is_serving(endpoint: &Endpoint) -> bool {
     endpoint.is_healthy() && !endpoint.is_warming()
@@ -65,7 +63,7 @@ pub(super) fn start_warming(endpoint: &Endpoint) {
 
 /// Sets the endpoint's check. The results of a different check are forgotten.
 pub(super) fn set_check(endpoint: &Endpoint, check: Option<&Arc<HealthCheck>>) {
-    let mut progress = lock(endpoint);
+    let mut progress = endpoint.value.health.progress.lock();
     if progress.check.as_ref() != check {
         *progress = Progress { check: check.cloned(), ..Progress::default() };
     }
@@ -82,7 +80,7 @@ pub(super) fn start_check(
     now: Instant,
     interval: Duration,
 ) -> Option<Duration> {
-    let mut progress = lock(endpoint);
+    let mut progress = endpoint.value.health.progress.lock();
     if let Some(due) = progress.next_check.filter(|due| *due > now) {
         return Some(due - now);
     }
@@ -92,7 +90,7 @@ pub(super) fn start_check(
 
 /// Returns the check that [`set_check`] has set.
 pub(super) fn check_of(endpoint: &Endpoint) -> Option<Arc<HealthCheck>> {
-    lock(endpoint).check.clone()
+    endpoint.value.health.progress.lock().check.clone()
 }
 
 /// Applies the result of `check`, unless the endpoint's check has changed in the meantime.
@@ -102,7 +100,7 @@ pub(super) fn record(
     result: Result<(), &str>,
     now: Instant,
 ) -> Transition {
-    let mut progress = lock(endpoint);
+    let mut progress = endpoint.value.health.progress.lock();
     if progress.check.as_deref() != Some(check) {
         return Transition::None;
     }

@@ -16,8 +16,8 @@ pub(crate) mod pool;
 pub(crate) mod static_endpoints;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::gateway::latest::UpstreamTls;
@@ -28,6 +28,7 @@ use api::gateway::{
 use arc_swap::ArcSwap;
 use client::TlsConfig;
 use client::etcd::ClusterIdentity;
+use mutex::Mutex;
 use resilience::balance::{self, EndpointSet, Member, Picked, Sticky, Strategy, hash_of};
 use resilience::breaker::{self, State};
 use resilience::budget::BudgetHandle;
@@ -92,7 +93,7 @@ pub(crate) fn seed_of(authority: &str) -> u64 {
 pub(crate) struct EndpointData {
     pub pool: Pool,
     /// `None` if the endpoint authenticates the gateway by its client certificate.
-    pub exposure: Option<ExposureGuard>,
+    pub exposure: Option<Arc<ExposureGuard>>,
     pub header_capacity: HeaderCapacity,
     /// Client metrics of the attempts.
     pub peer: Peer,
@@ -152,7 +153,7 @@ impl EndpointData {
     }
 
     pub(crate) fn set_last_failure(&self, reason: String) {
-        *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
+        *self.last_failure.lock() = Some(reason);
     }
 }
 
@@ -262,14 +263,16 @@ impl UpstreamSettings {
         key: &EndpointKey,
         upstream: &str,
         pool: &Pool,
-    ) -> Option<ExposureGuard> {
+    ) -> Option<Arc<ExposureGuard>> {
         if key.tls.as_ref().is_some_and(|tls| tls.certificate_file.is_some()) {
             return None;
         }
         let (_, port) = host_and_port(&key.address.authority);
         let is_service =
             self.services.contains(&upstream) || self.coordinator_ports.contains(&port);
-        Some(ExposureGuard::new(key.address.clone(), is_service, pool.clone(), self.pool(key)))
+        let guard =
+            ExposureGuard::new(key.address.clone(), is_service, pool.clone(), self.pool(key));
+        Some(Arc::new(guard))
     }
 
     fn pool(&self, key: &EndpointKey) -> Pool {
@@ -489,7 +492,7 @@ fn view(
         latency_ewma_ms: (requests > 0).then_some((latency * 1000.0).round() / 1000.0),
         requests,
         failures: data.failures.load(Relaxed),
-        last_failure: data.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        last_failure: data.last_failure.lock().clone(),
         pool: PoolView {
             open: pool.open as u64,
             idle: pool.idle as u64,

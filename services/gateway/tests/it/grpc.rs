@@ -15,7 +15,8 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::SendRequest;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
+use runtime::Executor;
 use testkit::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -57,7 +58,7 @@ impl Echo {
                     }
                 });
                 spawn(async move {
-                    let mut http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+                    let mut http = hyper::server::conn::http2::Builder::new(Executor::SERVER);
                     let http = http.max_concurrent_streams(streams);
                     let _ = http.serve_connection(TokioIo::new(stream), service).await;
                 });
@@ -102,7 +103,7 @@ async fn start_with(url: &str, change: impl FnOnce(&mut Config)) -> Running<Conf
 
 async fn connect(gateway: &Running<Config>) -> SendRequest<Body> {
     let stream = TcpStream::connect(gateway.context.listen).await.unwrap();
-    let http = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+    let http = hyper::client::conn::http2::Builder::new(Executor::CLIENT);
     let (sender, connection) = http.handshake(TokioIo::new(stream)).await.unwrap();
     spawn(async move {
         let _ = connection.await;

@@ -7,9 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use chassis::clock::Clock;
 use http_body_util::BodyExt as _;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as P256, EcdsaKeyPair, KeyPair as _};
+use runtime::Executor;
 use serde_json::{Value, json};
 use testkit::{VirtualTime, eventually};
 use tokio::sync::Notify;
@@ -559,7 +560,7 @@ async fn upload_server() -> std::net::SocketAddr {
         while let Ok((stream, _)) = listener.accept().await {
             stream.set_nodelay(true).unwrap();
             spawn(async move {
-                let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+                let server = hyper_util::server::conn::auto::Builder::new(Executor::SERVER);
                 let service = hyper::service::service_fn(respond);
                 let _ = server.serve_connection(TokioIo::new(stream), service).await;
             });

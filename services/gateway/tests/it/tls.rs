@@ -11,7 +11,8 @@ use http::{Request, Response, Version};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
+use runtime::Executor;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
@@ -94,8 +95,7 @@ async fn get(
     let request = Request::get(format!("https://gw.test{path}")).header("host", "gw.test");
     let request = request.body(Full::<Bytes>::default()).unwrap();
     if version == Version::HTTP_2 {
-        let (mut sender, connection) =
-            http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        let (mut sender, connection) = http2::handshake(Executor::CLIENT, stream).await.unwrap();
         spawn(async move { drop(connection.await) });
         return sender.send_request(request).await.unwrap();
     }

@@ -10,13 +10,12 @@ use api::headers::{IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
 use api::problem::Code;
 use chassis::clock::Clock;
 use chassis::problem::Problem;
-use erased::SpawnErased as _;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use runtime::Spawn as _;
 use serde_json::value::{RawValue, to_raw_value};
 use telemetry::trace::{ActiveSpan, InSpan as _, Span, TraceContext, WithContext as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::broker::{Attributes, Message};
@@ -50,14 +49,13 @@ pub(crate) struct Worker {
     pub(crate) clock: Clock,
     pub(crate) budget: chassis::budget::Budget,
     pub(crate) tasks: TaskTracker,
-    pub(crate) draining: CancellationToken,
 }
 
 impl Worker {
-    /// Runs until the gateway drains. The polls are untraced; each delivery continues its call's trace.
+    /// Consumes both queues. The polls are untraced; each delivery continues its call's trace.
     pub(crate) async fn run(self) {
         let consumers = async { tokio::join!(self.consume(CALLS), self.consume(CALLBACKS)) };
-        self.draining.run_until_cancelled(consumers.untraced()).await;
+        consumers.untraced().await;
     }
 
     /// Receives as many messages from a queue as there are free permits, and processes each in its
@@ -102,6 +100,7 @@ impl Worker {
         let _ = tokio::time::timeout(delay, stored.notified()).await;
     }
 
+    /// The task is not cancelled at shutdown, because the broker would redeliver a call that may have run.
     fn spawn_delivery(
         &self,
         queue: &'static str,
@@ -111,7 +110,7 @@ impl Worker {
         let async_calls = self.async_calls.clone();
         let clock = self.clock.clone();
         let budget = self.budget.clone();
-        self.tasks.spawn_erased(async move {
+        self.tasks.spawn_for_request("async_call", async move {
             let mut span = start_span(queue, &delivery);
             let done = async {
                 match queue {

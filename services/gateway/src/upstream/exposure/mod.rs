@@ -45,6 +45,8 @@ const USER_AGENT: &str = "quartet-gateway exposure probe";
 const SHORT_LIFETIME: Duration = Duration::from_secs(1);
 /// Timeout of the probe of an endpoint that may be an application.
 const APPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after which a probe is abandoned. A request that still waits then starts another one.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lifetime of the result for an application, because a service may take over its port.
 const APPLICATION_LIFETIME: Duration = Duration::from_secs(60);
 /// An etcd range request for the key `\0`.
@@ -128,7 +130,7 @@ pub(crate) struct ExposureGuard {
     probes: Pool,
     verdict: ArcSwapOption<Verdict>,
     /// Lets concurrent requests share one probe.
-    probing: Mutex<()>,
+    probing: Arc<Mutex<()>>,
 }
 
 impl ExposureGuard {
@@ -142,7 +144,7 @@ impl ExposureGuard {
             requests,
             probes,
             verdict: ArcSwapOption::empty(),
-            probing: Mutex::new(()),
+            probing: Arc::default(),
         }
     }
 
@@ -197,17 +199,33 @@ impl ExposureGuard {
     }
 
     /// Checks that every open connection may carry a public request. The caller sets the timeout.
-    pub(crate) async fn check(&self) -> Result<(), Rejection> {
+    pub(crate) async fn check(self: &Arc<Self>) -> Result<(), Rejection> {
         let needed = self.requests.loopback_connections();
-        let _probing = self.probing.lock().await;
-        let kind = match self.current(needed, SystemClock.now()) {
-            Some(kind) => kind,
-            None => self.probe().await.map_err(Rejection::Unreachable)?,
-        };
-        match kind {
-            EndpointKind::Unauthenticated => Err(Rejection::Unauthenticated),
-            _ => Ok(()),
+        loop {
+            match self.current_or_probe(needed).await.map_err(Rejection::Unreachable)? {
+                Some(EndpointKind::Unauthenticated) => return Err(Rejection::Unauthenticated),
+                Some(_) => return Ok(()),
+                None => (),
+            }
         }
+    }
+
+    /// Returns a result that covers `connections`, or `None` after [`PROBE_TIMEOUT`]. The probe continues
+    /// if the caller is cancelled.
+    async fn current_or_probe(
+        self: &Arc<Self>,
+        connections: u64,
+    ) -> Result<Option<EndpointKind>, CheckoutError> {
+        let probing = Arc::clone(&self.probing).lock_owned().await;
+        if let Some(kind) = self.current(connections, SystemClock.now()) {
+            return Ok(Some(kind));
+        }
+        let guard = Arc::clone(self);
+        let probe = Box::pin(async move {
+            let _probing = probing;
+            tokio::time::timeout(PROBE_TIMEOUT, guard.probe()).await.ok().transpose()
+        });
+        self.probes.run_shared("probe_exposure", probe).await
     }
 
     /// Returns true if a request that bypasses the endpoint's pool could need a check.
@@ -325,5 +343,34 @@ impl ExposureGuard {
         let response = connection.send(request).await.map_err(|_| CheckoutError::Probe)?;
         let (head, _body) = response.into_parts();
         Ok(head)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::gateway::Protocol;
+    use futures_util::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn probe_is_completed_after_its_request_is_cancelled() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = Address { authority: listener.local_addr().unwrap().to_string(), tls: None };
+        let pool = || Pool::for_test(address.clone(), Protocol::default());
+        let guard = Arc::new(ExposureGuard::new(address.clone(), false, pool(), pool()));
+        runtime::spawn("application", async move {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(socket.read_u8().await.unwrap());
+            }
+            socket.write_all(b"HTTP/1.1 404 Not Found\r\n\r\n").await.unwrap();
+        });
+        assert!(guard.check().now_or_never().is_none());
+        let _probed = guard.probing.lock().await;
+        assert_eq!(guard.last_kind(), Some(EndpointKind::Application));
     }
 }

@@ -11,16 +11,18 @@
 //!
 //! The gateway sends no pings, because gRPC servers close the connection of a client that does.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::header::HOST;
 use http::uri::{Authority, Scheme};
 use http::{Request, Uri, Version};
 use hyper::client::conn::http2::{self, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
+use mutex::Mutex;
 use resilience::{Clock as _, SystemClock};
+use runtime::Executor;
 
 use crate::message::request_body::OutboundBody;
 use crate::upstream::address::Address;
@@ -50,11 +52,12 @@ pub(crate) enum Sharing {
     Exclusive,
 }
 
-#[derive(Default)]
+/// Clones share the connections.
+#[derive(Clone, Default)]
 pub(crate) struct Http2Pool {
-    connections: Mutex<Vec<SharedConnection>>,
+    connections: Arc<Mutex<Vec<SharedConnection>>>,
     /// Held while connecting, so that concurrent requests wait for the same new connection.
-    connecting: tokio::sync::Mutex<()>,
+    connecting: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct SharedConnection {
@@ -86,7 +89,7 @@ impl Drop for Stream {
 
 impl SharedConnection {
     async fn connect(pool: &Pool) -> Result<Self, CheckoutError> {
-        let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
+        let (sender, mut connection) = http2::Builder::new(Executor::CLIENT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(i32::MAX.cast_unsigned())
             .max_header_list_size(MAX_RESPONSE_HEAD_BYTES)
@@ -122,7 +125,7 @@ impl SharedConnection {
     }
 }
 
-type Connection = http2::Connection<TokioIo<Socket>, OutboundBody, TokioExecutor>;
+type Connection = http2::Connection<TokioIo<Socket>, OutboundBody, Executor>;
 
 /// Waits for the endpoint's concurrent stream limit. It is in the first frame, but hyper offers no
 /// notification, so this polls.
@@ -151,30 +154,46 @@ impl Http2Pool {
         if let Some(stream) = self.least_busy(freshness, sharing, now) {
             return Ok((stream, true));
         }
-        let _connecting = match sharing {
-            Sharing::Shared => Some(self.connecting.lock().await),
-            Sharing::Exclusive => None,
-        };
+        if sharing == Sharing::Exclusive {
+            return Ok((self.connect(sharing, now, pool).await?, false));
+        }
+        let connecting = Arc::clone(&self.connecting).lock_owned().await;
         if let Some(stream) = self.least_busy(freshness, sharing, now) {
             return Ok((stream, true));
         }
+        let http2_pool = self.clone();
+        let owned_pool = pool.clone();
+        let connect = Box::pin(async move {
+            let _connecting = connecting;
+            http2_pool.connect(sharing, now, &owned_pool).await
+        });
+        Ok((pool.run_shared("connect_http2", connect).await?, false))
+    }
+
+    /// Adds a connection, and returns its first stream.
+    async fn connect(
+        &self,
+        sharing: Sharing,
+        now: Instant,
+        pool: &Pool,
+    ) -> Result<Stream, CheckoutError> {
         let mut shared = SharedConnection::connect(pool).await?;
         let stream = shared.stream(sharing, now);
-        self.lock().push(shared);
-        Ok((stream, false))
+        self.connections.lock().push(shared);
+        Ok(stream)
     }
 
     /// Opens a connection in advance.
     pub(crate) async fn open(&self, pool: &Pool) -> Result<(), CheckoutError> {
         let _connecting = self.connecting.lock().await;
         let shared = SharedConnection::connect(pool).await?;
-        self.lock().push(shared);
+        self.connections.lock().push(shared);
         Ok(())
     }
 
     /// Drops closed connections, and idle ones that have expired or exceeded the idle timeout.
     pub(crate) fn sweep(&self, now: Instant, idle_timeout: Duration) {
-        self.lock().retain(|shared| {
+        self.connections.lock().retain(|shared| {
             let is_idle = shared.streams() == 0;
             let is_old = now >= shared.expires_at
                 || now.saturating_duration_since(shared.last_used) >= idle_timeout;
@@ -185,16 +204,16 @@ impl Http2Pool {
 
     /// Drops all connections. Each closes when its last stream ends.
     pub(crate) fn clear(&self) {
-        self.lock().clear();
+        self.connections.lock().clear();
     }
 
     /// Drops the connections that may be dead because a request has timed out. Their streams continue.
     pub(crate) fn retire(&self, now: Instant) {
-        self.lock().retain(|shared| now < shared.opened_at + MIN_RETIREMENT_AGE);
+        self.connections.lock().retain(|shared| now < shared.opened_at + MIN_RETIREMENT_AGE);
     }
 
     fn least_busy(&self, freshness: Freshness, sharing: Sharing, now: Instant) -> Option<Stream> {
-        let mut connections = self.lock();
+        let mut connections = self.connections.lock();
         connections.retain(|shared| !shared.sender.is_closed());
         let is_shareable = |shared: &SharedConnection| shared.streams() < EXCLUSIVE_STREAMS;
         let is_full =
@@ -211,10 +230,6 @@ impl Http2Pool {
         };
         has_capacity.then(|| least.stream(sharing, now))
     }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<SharedConnection>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Converts a request to HTTP/2 form, with the scheme and authority in the URI.
@@ -230,4 +245,28 @@ pub(crate) fn to_http2(
     *request.uri_mut() = Uri::from_parts(target).unwrap_or_default();
     *request.version_mut() = Version::HTTP_2;
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use api::gateway::Protocol;
+    use futures_util::FutureExt as _;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connection_is_completed_after_its_request_is_cancelled() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = Address { authority: listener.local_addr().unwrap().to_string(), tls: None };
+        let pool = Pool::for_test(address, Protocol::Http2);
+        runtime::spawn("endpoint", async move {
+            let (socket, _) = listener.accept().await.unwrap();
+            let mut connection = h2::server::handshake(socket).await.unwrap();
+            while connection.accept().await.is_some() {}
+        });
+        let checkout = || pool.checkout(Freshness::Any, Sharing::Shared, SystemClock.now());
+        assert!(checkout().now_or_never().is_none());
+        assert!(checkout().await.unwrap().reused);
+    }
 }

@@ -11,21 +11,23 @@ pub(crate) mod trust;
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
 use std::time::{Duration, Instant};
 
 use api::gateway::Protocol;
 use client::descriptors::Priority;
-use erased::SpawnErased as _;
-use futures_util::future::Either;
+use futures_util::future::{BoxFuture, Either};
 use http::Request;
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use mutex::{Mutex, MutexGuard};
 use resilience::{Clock as _, SystemClock, system_random};
+use runtime::Spawn as _;
+use telemetry::trace::WithContext as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -247,17 +249,14 @@ impl Pool {
             return;
         }
         let pool = self.clone();
-        let stop = self.inner.tasks.stop.clone();
-        self.inner.tasks.tracker.spawn_erased(async move {
-            let connecting = async {
-                for _ in 0..missing {
-                    // Requests and health checks report an unreachable endpoint.
-                    if pool.open_one().await.is_err() {
-                        return;
-                    }
+        let Tasks { tracker, stop } = self.tasks();
+        tracker.spawn_until("warm_pool", stop.clone(), async move {
+            for _ in 0..missing {
+                // Requests and health checks report an unreachable endpoint.
+                if pool.open_one().await.is_err() {
+                    break;
                 }
-            };
-            stop.run_until_cancelled(connecting).await;
+            }
             pool.inner.warming.store(false, Relaxed);
         });
     }
@@ -354,20 +353,31 @@ impl Pool {
         done.unwrap_or(Err(CheckoutError::ConnectTimeout(limit)))
     }
 
+    /// Runs work that several requests wait for in its own task, which continues if the caller is
+    /// cancelled. The task is dropped when the gateway stops.
+    pub(crate) async fn run_shared<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        work: BoxFuture<'static, Result<T, CheckoutError>>,
+    ) -> Result<T, CheckoutError> {
+        let work = self.tasks().stop.clone().run_until_cancelled_owned(work);
+        match runtime::spawn(name, work.with_current_context()).await {
+            Ok(Some(result)) => result,
+            Ok(None) | Err(_) => Err(CheckoutError::Connect(io::ErrorKind::Interrupted.into())),
+        }
+    }
+
     /// Spawns a task that drives an HTTP/2 connection until it closes or the gateway stops.
     pub(crate) fn drive<E>(
         &self,
         connection: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
         let open = OpenGuard::new(Arc::clone(&self.inner.open));
-        let stop = self.inner.tasks.stop.clone();
-        self.inner.tasks.tracker.spawn_erased(async move {
+        let Tasks { tracker, stop } = self.tasks();
+        tracker.spawn_for_request_until("upstream_connection", stop.clone(), async move {
             let _open = open;
-            tokio::select! {
-                // hyper also delivers the error to the pending requests.
-                _ = connection => (),
-                () = stop.cancelled() => (),
-            }
+            // hyper also delivers the error to the pending requests.
+            let _ = connection.await;
         });
     }
 
@@ -379,8 +389,7 @@ impl Pool {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<IdleConnection>> {
-        // Poisoning is harmless: a panic cannot leave the list inconsistent.
-        self.inner.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.idle.lock()
     }
 }
 
@@ -485,5 +494,28 @@ impl OpenGuard {
 impl Drop for OpenGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+#[cfg(test)]
+impl Pool {
+    /// Returns a pool for `address`, whose timeouts no test reaches.
+    pub(crate) fn for_test(address: super::address::Address, protocol: Protocol) -> Self {
+        let config = PoolConfig {
+            max_connections: 8,
+            max_idle: 8,
+            min_open: 0,
+            max_waiting: 8,
+            wait: testkit::TIMEOUT,
+            idle_timeout: testkit::TIMEOUT,
+            max_age: testkit::TIMEOUT,
+            connect_timeout: testkit::TIMEOUT,
+        };
+        let dialer = Dialer::new(address, protocol, trust::Trust::Shared(Arc::default()));
+        Self::new(
+            dialer,
+            config,
+            Tasks { tracker: TaskTracker::new(), stop: CancellationToken::new() },
+        )
     }
 }

@@ -3,11 +3,12 @@
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api::gateway::latest::UpstreamTls;
 use chassis::problem::chain;
 use client::TlsConfig;
+use mutex::Mutex;
 
 /// The inode, size and modification time of a file, or `None` if it is missing.
 type Version = Option<(u64, u64, i64, i64)>;
@@ -46,7 +47,7 @@ impl RouteTrust {
             &*self.settings;
         let files = [ca_file, pinned_certificate_file, certificate_file, key_file];
         let versions: Vec<_> = files.into_iter().flatten().map(|file| version(file)).collect();
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         let config = match loaded.clone() {
             Some((known, config)) if known == versions => return Ok(config),
             previous => match (load(&self.settings, &self.default_ca_file), previous) {
