@@ -15,6 +15,7 @@ use replication::divergence::{DigestReport, Finding, assess};
 use replication::{Hash, Index, MemberId, Position};
 use tokio::sync::Notify;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use crate::blocking;
 use crate::config::Role;
@@ -28,7 +29,7 @@ use crate::repair::segments;
 use crate::replica::{ReplicaHandle, Shared};
 use crate::store::engine::Engine;
 use crate::store::engine::generations::{Generations, InstalledSnapshot};
-use crate::store::verify::matches_digest;
+use crate::store::verify::matches_digest_until;
 use crate::view::{Quarantine, position_at};
 
 /// Interval between checks while a suspected divergence is unresolved.
@@ -172,9 +173,13 @@ impl DivergenceChecker {
     async fn scan_records(&self) -> Result<bool, String> {
         let engine = Arc::clone(&self.replica.view().engine);
         let scanned = Arc::clone(&engine);
-        let adds_up = blocking::run(move || matches_digest(&*scanned))
-            .await
-            .map_err(|error| chain(&error))?;
+        // The scan ends when this future is dropped, so that it cannot delay a shutdown.
+        let cancel = CancellationToken::new();
+        let _cancel_on_drop = cancel.clone().drop_guard();
+        let adds_up =
+            blocking::scan("verify_digest", move || matches_digest_until(&*scanned, &cancel))
+                .await
+                .map_err(|error| chain(&error))?;
         if !adds_up && self.members.others() != 0 {
             self.quarantine_engine(engine).await;
         }

@@ -10,10 +10,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mutex::Mutex;
 use replication::command::{Change, Command};
 use replication::{Entry, Index, Position};
 use telemetry::metrics::{Counter, Registry};
@@ -111,10 +112,6 @@ impl FeedDispatcher {
         }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, ParkedFeeds> {
-        self.0.parked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reads at least one entry from `next` up to `commit`. Returns `None` if `next` is compacted or
     /// unreadable.
     pub(crate) async fn read(&self, next: Index, commit: Index) -> Option<Vec<Entry>> {
@@ -127,7 +124,7 @@ impl FeedDispatcher {
     /// Parks a feed that has read the log up to `read`. `prefix` includes the key space. Returns
     /// `None` if the dispatcher has already passed that position.
     pub(crate) fn park(&self, prefix: &Bytes, read: Position) -> Option<ParkedFeed> {
-        let mut parked = self.lock();
+        let mut parked = self.0.parked.lock();
         if parked.count == 0 {
             parked.position = read;
             self.0.first_parked.notify_one();
@@ -171,13 +168,13 @@ impl FeedDispatcher {
     }
 
     fn position_if_needed(&self) -> Option<Position> {
-        let parked = self.lock();
+        let parked = self.0.parked.lock();
         (parked.count > 0).then_some(parked.position)
     }
 
     /// Wakes the feeds that the entries after `from` concern.
     fn dispatch(&self, from: Position, changes: &[ChangedKeys]) {
-        let mut parked = self.lock();
+        let mut parked = self.0.parked.lock();
         if parked.position != from {
             return;
         }
@@ -279,7 +276,7 @@ impl ParkedFeed {
         if let Ok(wakeup) = timeout_at(deadline, &mut self.wakeup).await {
             return wakeup.ok();
         }
-        let position = self.dispatcher.lock().remove(&self.prefix, self.id);
+        let position = self.dispatcher.0.parked.lock().remove(&self.prefix, self.id);
         match position {
             Some(position) => Some(Wakeup::Checkpoint(position)),
             None => self.wakeup.try_recv().ok(),
@@ -289,6 +286,6 @@ impl ParkedFeed {
 
 impl Drop for ParkedFeed {
     fn drop(&mut self) {
-        self.dispatcher.lock().remove(&self.prefix, self.id);
+        self.dispatcher.0.parked.lock().remove(&self.prefix, self.id);
     }
 }

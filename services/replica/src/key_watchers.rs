@@ -4,10 +4,11 @@
 //! starts its watch and then reads a view therefore misses no put. A wakeup can be spurious.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
+use mutex::Mutex;
 use replication::Position;
 use tokio::sync::Notify;
 
@@ -33,13 +34,9 @@ pub(crate) struct KeyWatch {
 }
 
 impl KeyWatchers {
-    fn lock(&self) -> MutexGuard<'_, Watches> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn watch(&self, keys: Vec<Bytes>) -> KeyWatch {
         let changed = Arc::new(Notify::new());
-        let mut watches = self.lock();
+        let mut watches = self.0.lock();
         watches.last_id += 1;
         let id = watches.last_id;
         for key in &keys {
@@ -53,7 +50,7 @@ impl KeyWatchers {
         if old == new {
             return;
         }
-        let watches = self.lock();
+        let watches = self.0.lock();
         if watches.by_key.is_empty() {
             return;
         }
@@ -87,7 +84,7 @@ impl KeyWatch {
 
 impl Drop for KeyWatch {
     fn drop(&mut self) {
-        let mut watches = self.watchers.lock();
+        let mut watches = self.watchers.0.lock();
         for key in &self.keys {
             let Some(of_key) = watches.by_key.get_mut(key) else { continue };
             of_key.remove(&self.id);

@@ -82,8 +82,8 @@ use chassis::copy_progress::{self, CopyTracker};
 use chassis::jobs::Jobs;
 use chassis::problem::chain;
 use chassis::{Context, ProcessArgs, Service, StartError};
-use erased::SpawnErased as _;
 use futures_util::FutureExt as _;
+use runtime::Spawn as _;
 use telemetry::trace::WithContext as _;
 use tokio::sync::{oneshot, watch};
 
@@ -138,7 +138,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let trust = Arc::clone(&context.peer_trust);
     let redis_addresses = redis::advertised_addresses(&context)?;
     let process = peer::Process::new(&context.config, &redis_addresses);
-    let connector = PeerConnector { tasks, trust, process };
+    let connector = PeerConnector { tasks, stop: context.stop.clone(), trust, process };
     // Set before `prepare` narrows the member list, so that old members can still connect and learn
     // that they are fenced.
     let hosts = context.config.replication.hosts();
@@ -149,7 +149,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let clock = context.clock.clone();
     let bus = Bus::new(config.redis.event_flags(), &context.metrics);
     let open = move || driver::open(config, node, clock, bus, &mut dir).map(|opened| (opened, dir));
-    let ((driver, handle), dir) = blocking::run(open).await?;
+    let ((driver, handle), dir) = blocking::run("open_data_dir", open).await?;
     let generations = driver.generations.clone();
     let was_primary = handle.was_primary;
     let members = Members::new(&context.config.replication, &context.node, connector.clone())?;
@@ -157,9 +157,8 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let (replica, lease_task) = assemble(&context, &driver, handle, &members, &dir)?;
     let Shared { view, inbox, survey, promotion, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);
-    context
-        .tasks
-        .spawn_erased(survey.clone().report_health(context.health.clone(), context.stop.clone()));
+    let reporting = survey.clone().report_health(context.health.clone(), context.stop.clone());
+    context.tasks.spawn_essential("report_health", reporting);
     record_time(&context, replica.shared.time.clone());
     let jobs = Jobs::new(&context);
     spawn_supervision(&context, &jobs, &replica, &driver, &members);
@@ -169,18 +168,16 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     survey::publish_cluster_id(&context, view.clone());
     spawn_failover(&context, lease_task, promotion, was_primary);
     let checker = spawn_replication(&context, &replica, members, generations, connector);
-    spawn_until_stop(&context, replica.shared.feeds.clone().run(view.clone()));
+    spawn_until_stop(&context, "dispatch_feeds", replica.shared.feeds.clone().run(view.clone()));
     if replica.shared.groups.is_some() {
         jobs.spawn("slot_migration", |job| {
             migration::maintenance::run(replica.clone(), job).untraced()
         });
     }
-    spawn_cleanup(&context, &jobs, &replica);
+    spawn_cleanup(&jobs, &replica);
     if !redis_addresses.is_empty() || context.config.store.eviction_limit().is_some() {
-        let tasks = context.tasks.clone();
-        let counting =
-            replica::key_counts::count_keys(replica.clone(), tasks, context.stop.clone());
-        spawn_until_stop(&context, counting);
+        let counting = replica::key_counts::count_keys(replica.clone(), context.stop.clone());
+        spawn_until_stop(&context, "count_keys", counting);
     }
     if !redis_addresses.is_empty() {
         redis::serve(&context, &replica, redis_addresses);
@@ -214,21 +211,21 @@ fn spawn_replication(
     let receiver = |purpose| {
         let group = context.config.replication.group.clone();
         let copies = replica.shared.copies.clone();
-        SnapshotReceiver::new(generations.clone(), group, purpose, copies, context.tasks.clone())
+        SnapshotReceiver::new(generations.clone(), group, purpose, copies)
     };
     let snapshots = receiver(CopyPurpose::Resync);
     if context.config.replication.may_follow() {
         let shared = Arc::clone(&replica.shared);
         let follower = Follower { shared, snapshots, connector: connector.clone() };
-        spawn_until_stop(context, follower.run());
+        spawn_until_stop(context, "follow_primary", follower.run());
     } else {
-        spawn_until_stop(context, async move { snapshots.discard().await });
+        spawn_until_stop(context, "discard_partial_copy", async move { snapshots.discard().await });
     }
     let bus_follower = BusFollower { replica: replica.clone(), connector: connector.clone() };
-    spawn_until_stop(context, bus_follower.run());
+    spawn_until_stop(context, "follow_bus", bus_follower.run());
     let snapshots = receiver(CopyPurpose::Rebuild);
     let checker = DivergenceChecker::new(replica, members, generations, snapshots, connector);
-    spawn_until_stop(context, checker.clone().run());
+    spawn_until_stop(context, "check_divergence", checker.clone().run());
     checker
 }
 
@@ -305,7 +302,8 @@ fn spawn_supervision(
     members: &Members,
 ) {
     let Shared { log, inbox, promotion, lease, .. } = &*replica.shared;
-    spawn_until_stop(context, replica::stalls::detect(replica.clone(), driver.apply_activity()));
+    let detecting = replica::stalls::detect(replica.clone(), driver.apply_activity());
+    spawn_until_stop(context, "detect_stalls", detecting);
     if lease.is_some() {
         jobs.spawn("switchover", |job| promotion.clone().leave_impaired_disk(job));
     }
@@ -321,10 +319,9 @@ fn spawn_supervision(
 }
 
 /// Starts the jobs that return the disk space of deleted keys.
-fn spawn_cleanup(context: &Context<Settings>, jobs: &Jobs, replica: &ReplicaHandle) {
-    let tasks = &context.tasks;
-    jobs.spawn("sweep", |job| replica::sweep::run(replica.clone(), tasks.clone(), job));
-    jobs.spawn("compaction", |job| replica::compaction::run(replica.clone(), tasks.clone(), job));
+fn spawn_cleanup(jobs: &Jobs, replica: &ReplicaHandle) {
+    jobs.spawn("sweep", |job| replica::sweep::run(replica.clone(), job));
+    jobs.spawn("compaction", |job| replica::compaction::run(replica.clone(), job));
 }
 
 /// Starts the lease task, or with manual failover the task that restores a lost primary.
@@ -335,26 +332,28 @@ fn spawn_failover(
     was_primary: bool,
 ) {
     if let Some(lease_task) = lease_task {
-        context.tasks.spawn_erased(lease_task.run(context.draining.clone()).untraced());
+        context.tasks.spawn_essential("lease", lease_task.run(context.draining.clone()).untraced());
     } else if promotion.elects() {
         let is_responsible = was_primary || context.config.replication.role == Role::Primary;
-        spawn_until_stop(context, promotion.clone().resume(is_responsible));
+        spawn_until_stop(context, "resume_primary", promotion.clone().resume(is_responsible));
     }
 }
 
 /// Records the group time for the next start.
 fn record_time(context: &Context<Settings>, time: time::GroupTime) {
     let file = ClockFile::new(&context.config.base.data_dir, context.clock.clone());
-    context.tasks.spawn_erased(file.record(move || time.now_ms(), context.stop.clone()));
+    let recording = file.record(move || time.now_ms(), context.stop.clone());
+    context.tasks.spawn_essential("record_time", recording);
 }
 
 /// Spawns the driver. The receiver yields a fatal error.
 fn spawn_driver(driver: Driver, context: &Context<Settings>) -> oneshot::Receiver<String> {
     let growth_file = GrowthFile::new(&context.config.base.data_dir, context.clock.clone());
-    context.tasks.spawn_erased(growth_file.record(driver.stored_growth.subscribe()));
+    let recording = growth_file.record(driver.stored_growth.subscribe());
+    context.tasks.spawn_essential("record_log_growth", recording);
     let (failed, failure) = oneshot::channel();
     let stop = context.stop.clone();
-    context.tasks.spawn_erased(async move {
+    context.tasks.spawn_essential("driver", async move {
         match driver.run(stop.clone()).await {
             // Keep the sender alive during a graceful shutdown.
             Ok(()) => stop.cancelled().await,
@@ -377,6 +376,10 @@ async fn wait_until_open(
     }
 }
 
-fn spawn_until_stop(context: &Context<Settings>, task: impl Future<Output = ()> + Send + 'static) {
-    context.tasks.spawn_until(context.stop.clone(), task);
+fn spawn_until_stop(
+    context: &Context<Settings>,
+    name: &'static str,
+    task: impl Future<Output = ()> + Send + 'static,
+) {
+    context.tasks.spawn_until(name, context.stop.clone(), task);
 }

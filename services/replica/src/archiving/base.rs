@@ -36,7 +36,7 @@ pub(crate) async fn stream(replica: &ReplicaHandle) -> Result<Frames, Problem> {
     let engine = Arc::clone(&replica.view().engine);
     let log_pin = replica.shared.pins.pin(engine.applied().head.index());
     let source = Arc::clone(&engine);
-    let snapshot = blocking::run(move || source.snapshot()).await;
+    let snapshot = blocking::run("pin_snapshot", move || source.snapshot()).await;
     let snapshot = snapshot.map_err(|error| replica.read_error(&engine, error))?;
     let cursor = GroupCursor {
         group: replica.shared.config.replication.group.clone(),
@@ -48,7 +48,7 @@ pub(crate) async fn stream(replica: &ReplicaHandle) -> Result<Frames, Problem> {
     };
     let (frames, receiver) = mpsc::channel(FRAMES_MAX);
     let replica = replica.clone();
-    erased::spawn_blocking(move || {
+    runtime::spawn_blocking("write_base_backup", move || {
         let _guards = (permit, log_pin);
         let skew_ms = replica.shared.time.skew().ms();
         let writer = BaseWriter { snapshot: &*snapshot, cursor: &cursor, skew_ms, frames: &frames };

@@ -32,7 +32,7 @@ pub(crate) async fn stream(
     let engine = Arc::clone(&view.engine);
     drop(view);
     let source = Arc::clone(&engine);
-    let ancestors = blocking::run(move || source.get(&ancestors::key())).await;
+    let ancestors = blocking::run("read_ancestors", move || source.get(&ancestors::key())).await;
     let ancestors = ancestors.map_err(|error| replica.read_error(&engine, error))?;
     let batch = match own_cursor(replica, cursor, history, commit) {
         Ok(cursor) => {
@@ -40,7 +40,8 @@ pub(crate) async fn stream(
             let log = replica.shared.log.clone();
             let skew_ms = replica.shared.time.skew().ms();
             let batch = Batch { cursor, skew_ms, frames: Vec::new(), bytes: 0 };
-            blocking::run(move || batch.read(&log, commit, confirmed_ms)).await
+            blocking::run("read_archive_changes", move || batch.read(&log, commit, confirmed_ms))
+                .await
         }
         Err(error) => Err(error),
     };

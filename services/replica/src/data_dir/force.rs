@@ -57,7 +57,10 @@ pub(crate) async fn prepare(
         check_group_is_lost(&dir, &config, connector).await?;
         context.config = Arc::new(single_node(&config));
         let now_seconds = context.clock.unix_ms() / 1000;
-        dir = blocking::run(move || start_new_history(dir, &config, now_seconds)).await?;
+        dir = blocking::run("start_new_history", move || {
+            start_new_history(dir, &config, now_seconds)
+        })
+        .await?;
     }
     dir.check(&context.config)?;
     Ok(dir)

@@ -1,10 +1,11 @@
 //! Tracks the releases of the other nodes, and decides whether the primary may log element records.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use erased::SortErased as _;
+use mutex::{Mutex, MutexGuard};
 
 use super::{ElementMarker, FeatureLevel, MemberLevels};
 
@@ -149,7 +150,7 @@ impl FeatureGate {
     }
 
     fn peers(&self) -> MutexGuard<'_, Peers> {
-        self.0.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.peers.lock()
     }
 }
 

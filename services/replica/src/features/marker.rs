@@ -1,10 +1,11 @@
 //! The record that a data directory has held element records.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chassis::problem::chain;
+use mutex::{Mutex, MutexGuard};
 use storage::data_dir::{DataDirError, Manifest};
 
 /// Set once this node has a log entry or a state with element records, and never cleared. On disk it
@@ -62,7 +63,7 @@ impl ElementMarker {
     }
 
     fn lock_manifest(&self) -> MutexGuard<'_, ()> {
-        self.0.manifest_lock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.manifest_lock.lock()
     }
 }
 

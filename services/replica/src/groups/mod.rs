@@ -9,7 +9,7 @@ mod metrics;
 pub(crate) mod rpc;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::problem::Code;
@@ -18,8 +18,10 @@ use chassis::{Context, StartError};
 use client::TlsConfig;
 use client::http::Client;
 use erased::join_all;
+use mutex::Mutex;
 use replication::Position;
 use replication::slots::{GroupTag, Slot, Table};
+use telemetry::trace::WithContext as _;
 
 use crate::config::{Member, Settings};
 use crate::forward::{Forwarder, http_client};
@@ -44,7 +46,7 @@ struct Shared {
     all: Vec<Group>,
     cached: Mutex<BTreeMap<String, CachedGroup>>,
     /// Time of the last refresh. The lock is held during a refresh.
-    refreshed_at: tokio::sync::Mutex<Option<Instant>>,
+    refreshed_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
     progress: Mutex<Option<Progress>>,
     metrics: Metrics,
 }
@@ -107,7 +109,7 @@ impl Groups {
             clock: context.clock.clone(),
             all,
             cached: Mutex::default(),
-            refreshed_at: tokio::sync::Mutex::default(),
+            refreshed_at: Arc::default(),
             progress: Mutex::default(),
             metrics: Metrics::new(&context.metrics),
         }))))
@@ -138,7 +140,7 @@ impl Groups {
 
     /// Returns the last known primary of `group`.
     pub(crate) fn primary(&self, group: &str) -> Option<String> {
-        self.lock().get(group)?.primary.clone()
+        self.0.cached.lock().get(group)?.primary.clone()
     }
 
     /// Returns the node that receives requests for `group`: its primary, or else any member. An
@@ -169,17 +171,13 @@ impl Groups {
         self.0.all.iter().find(|group| group.name == name)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, CachedGroup>> {
-        self.0.cached.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn cached(&self, group: &str) -> Option<CachedGroup> {
-        self.lock().get(group).cloned()
+        self.0.cached.lock().get(group).cloned()
     }
 
     /// Returns the last known owner of `slot`. `own` is the table of this node's group.
     pub(crate) fn holder(&self, slot: Slot, own: &Table) -> Option<String> {
-        let cached = self.lock();
+        let cached = self.0.cached.lock();
         let others = cached.iter().filter_map(|(name, cached)| cached.table.holder(name, slot));
         newest(own.holder(&self.0.me, slot).into_iter().chain(others)).map(|(holder, _)| holder)
     }
@@ -187,7 +185,7 @@ impl Groups {
     /// Returns the owner and ownership epoch of each slot. A slot in transfer, or a lost one, has
     /// none.
     pub(crate) fn holders(&self, own: &Table) -> Vec<(Slot, Option<(String, u64)>)> {
-        let cached = self.lock();
+        let cached = self.0.cached.lock();
         let holder = |slot| {
             let others = cached.iter().filter(|(name, _)| **name != self.0.me);
             let others = others.map(|(name, cached)| (&**name, &*cached.table));
@@ -199,7 +197,7 @@ impl Groups {
 
     /// Caches a group's report. A lagging replica's report updates only the primary's name.
     fn update_cache(&self, group: &str, reply: CachedGroup) {
-        let mut cached = self.lock();
+        let mut cached = self.0.cached.lock();
         match cached.get_mut(group) {
             // A primary that is behind the cache has lost its log, and is authoritative.
             Some(former) if reply.at < former.at && !reply.leads => former.primary = reply.primary,
@@ -209,28 +207,34 @@ impl Groups {
     }
 
     pub(crate) fn forget_primary(&self, group: &str) {
-        if let Some(cached) = self.lock().get_mut(group) {
+        if let Some(cached) = self.0.cached.lock().get_mut(group) {
             cached.primary = None;
         }
     }
 
-    /// Refreshes the cache from every group. Concurrent callers share one refresh.
+    /// Refreshes the cache from every group. Concurrent callers share one refresh, which continues if
+    /// the caller that started it is cancelled.
     pub(crate) async fn refresh(&self) {
-        let mut refreshed_at = self.0.refreshed_at.lock().await;
+        let mut refreshed_at = Arc::clone(&self.0.refreshed_at).lock_owned().await;
         let now = self.0.clock.now();
         if refreshed_at.is_some_and(|refreshed_at| now < refreshed_at + REFRESH_INTERVAL) {
             return;
         }
-        join_all(self.0.all.iter().map(|group| self.refresh_group(group))).await;
-        *refreshed_at = Some(self.0.clock.now());
+        let groups = self.clone();
+        let refresh = async move {
+            join_all(groups.all().iter().map(|group| groups.refresh_group(group))).await;
+            *refreshed_at = Some(groups.0.clock.now());
+        };
+        // If the task fails, the cache keeps its content.
+        let _ = runtime::spawn("refresh_groups", refresh.with_current_context()).await;
     }
 
     pub(crate) fn set_progress(&self, progress: Option<Progress>) {
-        *self.0.progress.lock().unwrap_or_else(PoisonError::into_inner) = progress;
+        *self.0.progress.lock() = progress;
     }
 
     pub(crate) fn progress(&self) -> Option<Progress> {
-        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.progress.lock().clone()
     }
 }
 
@@ -246,4 +250,33 @@ fn peer(member: &Member, trust: &Arc<TlsConfig>) -> Result<(String, Client), Sta
     config.retry.retries_max = 0;
     let client = http_client(config, &member.peer_url, "replication.groups: invalid peer_url")?;
     Ok((member.name.clone(), client))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use telemetry::metrics::Registry;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn refresh_is_completed_after_its_request_is_cancelled() {
+        let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", unresponsive.local_addr().unwrap());
+        let client = http_client(client::http::Config::default(), &url, "invalid URL").unwrap();
+        let forward = Forwarder::for_members("a1", &Arc::default(), &[], 0).unwrap();
+        let other = Group { name: "b".to_owned(), forward, peers: vec![("b1".to_owned(), client)] };
+        let groups = Groups(Arc::new(Shared {
+            me: "a".to_owned(),
+            tag: GroupTag::of("a"),
+            clock: Clock::system(),
+            all: vec![other],
+            cached: Mutex::default(),
+            refreshed_at: Arc::default(),
+            progress: Mutex::default(),
+            metrics: Metrics::new(&Registry::default()),
+        }));
+        assert!(groups.refresh().now_or_never().is_none());
+        assert!(groups.0.refreshed_at.lock().await.is_some());
+    }
 }

@@ -10,9 +10,9 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::Json;
 use chassis::routing::post;
-use erased::SpawnErased as _;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{HeaderName, HeaderValue, header};
+use runtime::Spawn as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -53,7 +53,10 @@ async fn stream(
     let copy_request = CopyRequest::from_headers(request.headers());
     let inbound = request.into_body().into_data_stream();
     let inbound = inbound.map_err(|error| PeerError::Broken(error.into()));
-    tasks.spawn_erased(serve(replica.shared, inbound, outbound, process, copy_request, draining));
+    tasks.spawn_for_request(
+        "replication_stream",
+        serve(replica.shared, inbound, outbound, process, copy_request, draining),
+    );
     let frames = ReceiverStream::new(body).map(Ok::<Bytes, Infallible>);
     let binary = HeaderValue::from_static("application/octet-stream");
     let no_store = HeaderValue::from_static("no-store");
@@ -67,7 +70,10 @@ async fn link(State((replica, tasks, draining)): State<StreamState>, request: Re
     let outbound = Arc::new(FrameQueue::default());
     let inbound = request.into_body().into_data_stream();
     let inbound = inbound.map_err(|error| PeerError::Broken(error.into()));
-    tasks.spawn_erased(pubsub::serve::serve(replica, inbound, Arc::clone(&outbound), draining));
+    tasks.spawn_for_request(
+        "pubsub_link",
+        pubsub::serve::serve(replica, inbound, Arc::clone(&outbound), draining),
+    );
     let frames = outbound.into_stream(Downstream::KeepAlive.encode()).map(Ok::<Bytes, Infallible>);
     let headers =
         [(header::CONTENT_TYPE, "application/octet-stream"), (header::CACHE_CONTROL, "no-store")];

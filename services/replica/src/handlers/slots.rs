@@ -15,11 +15,11 @@ use bytes::Bytes;
 use chassis::extract::{Json, Query};
 use chassis::problem::{Problem, chain};
 use chassis::routing::{get, post};
-use erased::SpawnErased as _;
 use futures_util::StreamExt as _;
 use http::request::Parts;
 use http::{HeaderValue, header};
 use replication::slots::{self, Arrival, Holding, Slot, SlotSet, Table, balance};
+use runtime::Spawn as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -350,7 +350,7 @@ async fn records(
     Json(request): Json<ExportRequest>,
 ) -> Response {
     let (frames, body) = mpsc::channel(OUTBOUND_MAX);
-    tasks.spawn_erased(async move {
+    tasks.spawn_for_request("export_slots", async move {
         if let Err(error) = export(replica, request, frames).await {
             tracing::info!(error = chain(&error), "slot export to another group was interrupted");
         }

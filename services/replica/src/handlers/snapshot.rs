@@ -127,7 +127,9 @@ pub(super) async fn snapshot(
             view.engine.snapshot()
         }
     };
-    let pinned = blocking::run(pin).await.map_err(|error| replica.read_error(&engine, error))?;
+    let pinned = blocking::run("pin_snapshot", pin)
+        .await
+        .map_err(|error| replica.read_error(&engine, error))?;
     if is_stale && has_no_data(&*pinned).map_err(|error| replica.read_error(&engine, error))? {
         let detail = format!(
             "node `{}` has no data to back up; take the snapshot from another node",
@@ -141,7 +143,7 @@ pub(super) async fn snapshot(
     let tag = replica.tag();
     let has_values = query.values.unwrap_or(replica.shared.config.redis.snapshot_values);
     let form = if has_values { CollectionForm::Value } else { CollectionForm::Elements };
-    erased::spawn_blocking(move || {
+    runtime::spawn_blocking("write_snapshot", move || {
         if let Err(error) = write(&*pinned, &Origin { group, tag, skew }, form, &chunks) {
             let error = replica.read_error(&engine, error);
             tracing::error!(%error, "snapshot download aborted by a read error");

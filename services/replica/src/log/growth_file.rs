@@ -77,7 +77,7 @@ impl GrowthFile {
                 points: points.borrow_and_update().clone(),
             };
             let file = self.clone();
-            let saved = blocking::run(move || file.save(&record)).await;
+            let saved = blocking::run("save_log_growth", move || file.save(&record)).await;
             if let Err(error) = &saved
                 && !is_failing
             {

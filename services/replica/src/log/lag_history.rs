@@ -2,8 +2,9 @@
 //! and bytes.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use mutex::Mutex;
 use replication::Index;
 
 /// Maximum number of samples. With downsampling, they cover years.
@@ -38,18 +39,14 @@ impl LagHistory {
         Self(Arc::new(Mutex::new(samples)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Samples> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn add(&self, sample: LagSample) {
-        self.lock().add(sample);
+        self.0.lock().add(sample);
     }
 
     /// Returns the lag of a node whose log ends at `durable`, or `None` if that predates the
     /// samples.
     pub(crate) fn lag(&self, durable: Index, now_ms: u64) -> Option<Lag> {
-        let Samples(samples) = &*self.lock();
+        let Samples(samples) = &*self.0.lock();
         let after = samples.partition_point(|sample| sample.index <= durable);
         let base = samples.get(after.checked_sub(1)?)?;
         let ms = samples.get(after).map_or(0, |sample| now_ms.saturating_sub(sample.at_ms));
@@ -108,7 +105,7 @@ mod tests {
         for i in 1..=count {
             lag_history.add(entry(i));
         }
-        assert!(lag_history.lock().0.len() <= SAMPLES_MAX);
+        assert!(lag_history.0.lock().0.len() <= SAMPLES_MAX);
         (lag_history, count * every_ms)
     }
 

@@ -79,7 +79,7 @@ impl Log {
         }
         let read = || {
             let log = self.clone();
-            blocking::run(move || log.read(from, max_bytes))
+            blocking::run("read_log", move || log.read(from, max_bytes))
         };
         if let Ok(entries) = read().await {
             return Ok(entries);

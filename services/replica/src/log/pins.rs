@@ -2,10 +2,11 @@
 //! that a reader other than a member still needs.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
+use mutex::Mutex;
 use replication::Index;
 
 /// Maximum number of pins. Further pins have no effect.
@@ -58,10 +59,6 @@ impl LogPins {
         Self { readers: Arc::default(), clock }
     }
 
-    fn lock(&self) -> MutexGuard<'_, PinTable> {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Pins the entries after `after`.
     pub(crate) fn pin(&self, after: Index) -> LogPin {
         self.add(after, None)
@@ -75,7 +72,7 @@ impl LogPins {
     /// Creates or moves the pin of an archive, which expires unless it is renewed.
     pub(crate) fn renew_archive(&self, holder: u64, after: Index) {
         let until = self.clock.now() + ARCHIVE_TIMEOUT;
-        let archives = &mut self.lock().archives;
+        let archives = &mut self.readers.lock().archives;
         archives.insert(holder, ArchivePin { after, until });
         if archives.len() > ARCHIVES_MAX
             && let Some((&oldest, _)) = archives.iter().min_by_key(|(_, pin)| pin.until)
@@ -87,13 +84,13 @@ impl LogPins {
     /// Makes the pins of all archives expire soon, because their archivers have moved to another node.
     pub(crate) fn abandon_archives(&self) {
         let until = self.clock.now() + FORMER_PRIMARY_TIMEOUT;
-        for pin in self.lock().archives.values_mut() {
+        for pin in self.readers.lock().archives.values_mut() {
             pin.until = pin.until.min(until);
         }
     }
 
     fn add(&self, after: Index, follower: Option<Arc<str>>) -> LogPin {
-        let mut readers = self.lock();
+        let mut readers = self.readers.lock();
         readers.last_id += 1;
         let id = readers.last_id;
         if readers.pins.len() < READERS_MAX {
@@ -105,7 +102,7 @@ impl LogPins {
     /// Returns the last index that the slowest reader has read.
     pub(crate) fn slowest(&self) -> Option<Index> {
         let now = self.clock.now();
-        let mut readers = self.lock();
+        let mut readers = self.readers.lock();
         readers.pins.retain(|_, pin| pin.until.is_none_or(|until| now < until));
         readers.archives.retain(|_, pin| now < pin.until);
         let archives = readers.archives.values().map(|pin| pin.after);
@@ -114,7 +111,7 @@ impl LogPins {
 
     /// Returns the non-member followers and the last index of each.
     pub(crate) fn followers(&self) -> Vec<(Arc<str>, Index)> {
-        let readers = self.lock();
+        let readers = self.readers.lock();
         let follower = |pin: &PinState| Some((pin.follower.clone()?, pin.after));
         readers.pins.values().filter_map(follower).collect()
     }
@@ -123,7 +120,7 @@ impl LogPins {
 impl LogPin {
     /// Releases the entries up to and including `after`.
     pub(crate) fn advance(&self, after: Index) {
-        if let Some(pin) = self.owner.lock().pins.get_mut(&self.id) {
+        if let Some(pin) = self.owner.readers.lock().pins.get_mut(&self.id) {
             pin.after = pin.after.max(after);
         }
     }
@@ -138,7 +135,7 @@ impl LogPin {
 impl Drop for LogPin {
     fn drop(&mut self) {
         let until = self.owner.clock.now() + self.linger;
-        let mut readers = self.owner.lock();
+        let mut readers = self.owner.readers.lock();
         match readers.pins.get_mut(&self.id) {
             Some(pin) if !self.linger.is_zero() => pin.until = Some(until),
             _ => drop(readers.pins.remove(&self.id)),

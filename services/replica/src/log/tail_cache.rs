@@ -4,8 +4,9 @@
 //! fsyncs in sequence instead of in parallel.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use mutex::Mutex;
 use replication::{Entry, Index};
 
 /// Capacity. A replica that is further behind is served from the WAL.
@@ -22,13 +23,9 @@ struct Window {
 }
 
 impl TailCache {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Window> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds entries that the WAL has accepted.
     pub(crate) fn push(&self, entries: &[Entry]) {
-        let mut window = self.lock();
+        let mut window = self.0.lock();
         for entry in entries {
             window.bytes += entry.command.len();
             window.entries.push_back(entry.clone());
@@ -42,13 +39,13 @@ impl TailCache {
 
     /// Empties the cache on a role change, because another primary may have different entries.
     pub(crate) fn clear(&self) {
-        *self.lock() = Window::default();
+        *self.0.lock() = Window::default();
     }
 
     /// Returns the entries from `from` on, up to `max_bytes` but at least one; none on a cache
     /// miss.
     pub(crate) fn read(&self, from: Index, max_bytes: usize) -> Vec<Entry> {
-        let window = self.lock();
+        let window = self.0.lock();
         let first = window.entries.partition_point(|entry| entry.position.index < from);
         let is_first = |entry: &Entry| entry.position.index == from;
         if !window.entries.get(first).is_some_and(is_first) {

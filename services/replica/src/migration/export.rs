@@ -262,7 +262,7 @@ async fn records(
         let snapshot = engine.snapshot()?;
         read(&*snapshot, engine.live_bytes(), &request, origin, &frames)
     };
-    Ok(blocking::run(export).await?)
+    Ok(blocking::run("export_records", export).await?)
 }
 
 /// Sends all frames of the requested records but the last, which it returns.

@@ -32,7 +32,7 @@ pub(super) async fn sweep(
     let (sender, mut chunks) = mpsc::channel(1);
     let engine = Arc::clone(&replica.view().engine);
     let slots = *slots;
-    let scan = blocking::run(move || scan_keys(&*engine, &slots, &sender));
+    let scan = blocking::scan("scan_slot_keys", move || scan_keys(&*engine, &slots, &sender));
     while let Some(keys) = chunks.recv().await {
         let deletions = keys.into_iter().map(|key| (key, None)).collect();
         propose(replica, SlotCommand::Records { import_id, records: deletions }).await?;
@@ -49,6 +49,9 @@ fn scan_keys(
     let snapshot = engine.snapshot()?;
     let mut keys = Vec::new();
     for record in snapshot.records(Bound::Unbounded) {
+        if found.is_closed() {
+            return Ok(());
+        }
         let (key, record) = record?;
         let slot = Slot::of_stored(&key, Some(&record.value));
         if slot.is_some_and(|slot| slots.contains(slot)) {

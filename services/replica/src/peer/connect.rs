@@ -14,6 +14,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::copy::{self, CopyRequest};
@@ -24,6 +25,8 @@ use super::{ByteStream, HANDSHAKE_TIMEOUT, PeerError, Process, Result, STREAM, p
 pub(crate) struct PeerConnector {
     /// Runs the connections.
     pub(crate) tasks: TaskTracker,
+    /// Ends the requests that continue in the background.
+    pub(crate) stop: CancellationToken,
     /// TLS settings for `https` peers.
     pub(crate) trust: Arc<TlsConfig>,
     /// Identifies this process to its peers.

@@ -9,7 +9,6 @@ use chassis::problem::chain;
 use replication::Head;
 use replication::wire::{self, FromPrimary, FromReplica};
 use tokio::sync::{Mutex, mpsc};
-use tokio_util::task::TaskTracker;
 
 use super::connect::CopyProtocol;
 use super::copy::{CopyFrame, CopyRequest, ResumePoint, copied_bytes};
@@ -30,8 +29,6 @@ pub(crate) struct SnapshotReceiver {
     partial: Arc<Mutex<PartialCopy>>,
     copies: CopyTracker,
     subject: CopySubject,
-    /// A shutdown waits for these tasks, and so for an attempt to close its store.
-    tasks: TaskTracker,
 }
 
 /// The generation that a copy is written to.
@@ -55,7 +52,6 @@ impl SnapshotReceiver {
         group: String,
         purpose: CopyPurpose,
         copies: CopyTracker,
-        tasks: TaskTracker,
     ) -> Self {
         let subject = CopySubject::Named(match purpose {
             CopyPurpose::Resync => format!("group {group}"),
@@ -63,7 +59,7 @@ impl SnapshotReceiver {
         });
         let partial =
             PartialCopy { generations, group, purpose, is_recovered: false, generation: None };
-        Self { partial: Arc::new(Mutex::new(partial)), copies, subject, tasks }
+        Self { partial: Arc::new(Mutex::new(partial)), copies, subject }
     }
 
     /// Starts `work` on a blocking thread, once the previous attempt has stored its records.
@@ -73,13 +69,9 @@ impl SnapshotReceiver {
         W: FnOnce(&mut PartialCopy) -> T + Send + 'static,
     {
         let mut partial = Arc::clone(&self.partial).lock_owned().await;
-        let token = self.tasks.token();
-        blocking::run(move || {
+        blocking::run("install_snapshot", move || {
             partial.recover();
-            let result = work(&mut partial);
-            drop(partial);
-            drop(token);
-            result
+            work(&mut partial)
         })
     }
 

@@ -7,13 +7,14 @@ use std::time::Duration;
 use api::replica::Position;
 use chassis::StartError;
 use client::http::{Client, Config, Path};
-use erased::SpawnErased as _;
 use http::Method;
 use replication::digest::Sum;
 use replication::{Hash, MemberId};
 use resilience::retry::Repeat;
+use runtime::Spawn as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::Process;
@@ -129,6 +130,7 @@ pub(crate) struct Members {
     pub(crate) node: String,
     others: Arc<[(Member, Client)]>,
     tasks: TaskTracker,
+    stop: CancellationToken,
     elects: bool,
     is_member: bool,
     process: Process,
@@ -158,6 +160,7 @@ impl Members {
             node: node.to_owned(),
             others: others.into(),
             tasks: connector.tasks,
+            stop: connector.stop,
             elects: replication.elects(),
             is_member: !replication.follows(),
             process: connector.process,
@@ -268,7 +271,7 @@ impl Members {
         for member in self.all() {
             let members = self.clone();
             let replies = replies.clone();
-            self.tasks.spawn_erased(async move {
+            self.tasks.spawn_for_request_until("member_request", self.stop.clone(), async move {
                 match members.call(member, operation, operation.timeout()).await {
                     Ok(reply) => {
                         let _ = replies.send((member, reply)).await;

@@ -14,8 +14,9 @@ pub(crate) mod frames;
 pub(crate) mod metrics;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use mutex::{Mutex, MutexGuard};
 use redis::{EventFlags, Message, PubSub};
 use replication::{Epoch, Index};
 use telemetry::metrics::Registry;
@@ -102,7 +103,7 @@ impl Bus {
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.lock()
     }
 
     pub(crate) fn connectivity(&self) -> Connectivity {

@@ -1,10 +1,11 @@
 //! The connections that wait in a blocking command, for the gauge, `INFO` and `CLIENT UNBLOCK`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api::auth::Role;
 use chassis::Caller;
+use mutex::Mutex;
 use redis::{Error, Statistics, Unblock, Wait};
 use telemetry::metrics::{Gauge, Registry};
 use tokio::sync::oneshot;
@@ -38,34 +39,31 @@ impl BlockedClients {
         Self { clients: Mutex::default(), gauge }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, BlockedClient>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn count(&self) -> u64 {
-        self.lock().len() as u64
+        self.clients.lock().len() as u64
     }
 
     pub(super) fn contains(&self, id: u64) -> bool {
-        self.lock().contains_key(&id)
+        self.clients.lock().contains_key(&id)
     }
 
     pub(super) fn register(&self, id: u64, caller: Caller) -> Registration<'_> {
         let (unblock, unblocked) = oneshot::channel();
-        self.lock().insert(id, BlockedClient { caller, unblock, wait: None });
+        self.clients.lock().insert(id, BlockedClient { caller, unblock, wait: None });
         self.gauge.inc();
         Registration { clients: self, id, unblocked }
     }
 
     /// Records the keys for which the connection `id` waits.
     pub(super) fn set_wait(&self, id: u64, wait: &Arc<Wait>) {
-        if let Some(client) = self.lock().get_mut(&id) {
+        if let Some(client) = self.clients.lock().get_mut(&id) {
             client.wait = Some(Arc::clone(wait));
         }
     }
 
     pub(super) fn count_awaited_keys(&self, statistics: &mut Statistics) {
-        let waits = Vec::from_iter(self.lock().values().filter_map(|client| client.wait.clone()));
+        let waits =
+            Vec::from_iter(self.clients.lock().values().filter_map(|client| client.wait.clone()));
         let mut keys = BTreeSet::new();
         let mut existing_keys = BTreeSet::new();
         for wait in &waits {
@@ -85,7 +83,7 @@ impl BlockedClients {
         reason: Unblock,
         requester: &Caller,
     ) -> Result<bool, Error> {
-        let mut clients = self.lock();
+        let mut clients = self.clients.lock();
         let Some(client) = clients.get(&id) else { return Ok(false) };
         if client.caller.name() != requester.name() && requester.may_all(Role::Admin).is_err() {
             return Err(Error::new(
@@ -98,7 +96,7 @@ impl BlockedClients {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.clients.lock().remove(&self.id);
+        self.clients.clients.lock().remove(&self.id);
         self.clients.gauge.dec();
     }
 }

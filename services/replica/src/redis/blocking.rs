@@ -5,13 +5,14 @@
 //! driver has already removed still reaches its worker during a drain.
 
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use api::replica::AckLevel;
 use bytes::Bytes;
 use chassis::Caller;
 use chassis::connections::{Consumption, Listing, Resource};
 use chassis::progress::Cause;
+use mutex::Mutex;
 use redis::{Batch, Error, Kind, Output, Reply, Unblock, Wait};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -96,10 +97,6 @@ pub(super) struct BlockingCommand {
     end: Mutex<Option<WaitEnd>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// A write that is in the driver. Dropping it cancels the write, unless the driver has claimed it.
 struct Submission<'a> {
     command: &'a BlockingCommand,
@@ -110,7 +107,7 @@ impl Drop for Submission<'_> {
     fn drop(&mut self) {
         self.claimed.close();
         if let Ok(pending) = self.claimed.try_recv() {
-            *lock(&self.command.end) = Some(WaitEnd::Claimed(pending));
+            *self.command.end.lock() = Some(WaitEnd::Claimed(pending));
         }
     }
 }
@@ -144,7 +141,7 @@ impl BlockingCommand {
         let write =
             BlockingWrite { procedure, ack: server.ack(), arrived_at: self.arrived_at, claimed };
         if let Err(error) = server.replica.submit(Proposal::Blocking(Box::new(write))) {
-            *lock(&self.end) = Some(WaitEnd::NotSubmitted(error));
+            *self.end.lock() = Some(WaitEnd::NotSubmitted(error));
             return;
         }
         let mut submission = Submission { command: self, claimed: receiver };
@@ -160,7 +157,7 @@ impl BlockingCommand {
             cause = self.stalled() => Some(WaitEnd::Stalled(cause)),
         };
         // The drop of `submission` replaces this if the driver has claimed the write since.
-        *lock(&self.end) = end;
+        *self.end.lock() = end;
     }
 
     /// Resolves when the node has a stall that keeps it from serving any waiter.
@@ -181,8 +178,8 @@ impl BlockingCommand {
 
     /// Returns the next step, after the future of [`Self::wait`] has completed or was dropped.
     pub(super) async fn finish(&self, tracer: &Tracer) -> Next {
-        let end = lock(&self.end).take();
-        let output = lock(&self.output).take();
+        let end = self.end.lock().take();
+        let output = self.output.lock().take();
         match end {
             None => Next::Cancelled,
             Some(WaitEnd::Claimed(pending)) => match output {
@@ -282,7 +279,7 @@ impl BlockingProcedure for BlockingCommand {
                 return Ok(Attempt::Blocked { keys, timeout: wait.timeout, registration: effects });
             }
         }
-        *lock(&self.output) = Some(output);
+        *self.output.lock() = Some(output);
         Ok(Attempt::Done(effects))
     }
 

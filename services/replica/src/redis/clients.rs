@@ -4,22 +4,19 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use api::auth::Role;
 use chassis::{Caller, wire};
+use mutex::Mutex;
 use redis::{ConnectedClient, Error, SessionSummary};
 
 use super::Server;
 
 /// The value of [`ClientEntry::last_command`] before the first command.
 const NO_COMMAND: usize = usize::MAX;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The part of a connection that other connections see.
 pub(super) struct ClientEntry {
@@ -39,11 +36,11 @@ pub(super) struct ClientEntry {
 
 impl ClientEntry {
     pub(super) fn set_user(&self, caller: &Caller) {
-        *lock(&self.user) = caller.name().map(str::to_owned);
+        *self.user.lock() = caller.name().map(str::to_owned);
     }
 
     pub(super) fn set_session(&self, session: SessionSummary) {
-        *lock(&self.session) = session;
+        *self.session.lock() = session;
     }
 
     pub(super) fn set_last_command(&self, number: usize) {
@@ -85,16 +82,16 @@ impl Clients {
             user: Mutex::default(),
             session: Mutex::default(),
         });
-        lock(&self.entries).insert(entry.id, Arc::clone(&entry));
+        self.entries.lock().insert(entry.id, Arc::clone(&entry));
         entry
     }
 
     pub(super) fn remove(&self, id: u64) -> Option<Arc<ClientEntry>> {
-        lock(&self.entries).remove(&id)
+        self.entries.lock().remove(&id)
     }
 
     pub(super) fn open_count(&self) -> u64 {
-        lock(&self.entries).len() as u64
+        self.entries.lock().len() as u64
     }
 
     pub(super) fn accepted_count(&self) -> u64 {
@@ -112,22 +109,22 @@ impl Server {
         client.id = entry.id;
         client.address = address_text(entry.address);
         client.local_address = address_text(entry.local_address);
-        client.user.clone_from(&lock(&entry.user));
+        client.user.clone_from(&entry.user.lock());
         client.age_seconds = entry.age_seconds(self.replica.shared.clock.now());
         client.idle_seconds =
             client.age_seconds.saturating_sub(entry.active_at_seconds.load(Relaxed));
         client.last_command = self.usage.command_name(entry.last_command.load(Relaxed));
         client.is_blocked = self.blocked.contains(entry.id);
-        client.session.clone_from(&lock(&entry.session));
+        client.session.clone_from(&entry.session.lock());
         client
     }
 
     /// Returns all connections for a caller that may list them over HTTP, and otherwise those of the
     /// caller's own token.
     pub(super) fn visible_clients(&self, caller: &Caller) -> Vec<ConnectedClient> {
-        let mut entries: Vec<_> = lock(&self.clients.entries).values().cloned().collect();
+        let mut entries: Vec<_> = self.clients.entries.lock().values().cloned().collect();
         if caller.may_all(Role::Read).is_err() {
-            entries.retain(|entry| lock(&entry.user).as_deref() == caller.name());
+            entries.retain(|entry| entry.user.lock().as_deref() == caller.name());
         }
         entries.iter().map(|entry| self.describe_client(entry)).collect()
     }

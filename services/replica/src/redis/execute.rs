@@ -6,11 +6,12 @@
 //! role only decides whether the read succeeds.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chassis::budget::Charge;
+use mutex::Mutex;
 use redis::{Batch, Error, Flush, Kind, Output, Reply};
 use replication::command::Change;
 use replication::{AckLevel, Index};
@@ -161,7 +162,7 @@ impl Procedure for Commands {
         if self.is_interrupted(&output.output) && state.append_step(std::mem::take(&mut effects))? {
             self.run_further_steps(&mut output, state);
         }
-        *self.output.lock().unwrap_or_else(PoisonError::into_inner) = Some(output);
+        *self.output.lock() = Some(output);
         Ok(effects)
     }
 }
@@ -312,7 +313,7 @@ impl Server {
             return Box::pin(self.run_long_write(batch, from)).await;
         }
         result.map_err(write_error)?;
-        let output = commands.output.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let output = commands.output.lock().take();
         Ok(output.expect("an acknowledged procedure has run").output)
     }
 
@@ -423,7 +424,7 @@ impl Server {
         let server = Arc::clone(self);
         let batch = Arc::clone(batch);
         let pinned = Arc::clone(&view);
-        let read = crate::blocking::run(move || {
+        let read = crate::blocking::run("redis_read", move || {
             let _permit = permit;
             server.read(&pinned, Isolation::Snapshot, |store, shared| {
                 store.has_own_thread = true;

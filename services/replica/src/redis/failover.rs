@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use api::auth::Role;
 use chassis::Caller;
-use erased::SpawnErased as _;
 use redis::{Error, Topology};
+use runtime::Spawn as _;
 
 use super::Server;
 use crate::failover::promotion::PromotionError;
@@ -35,7 +35,7 @@ impl Server {
         tracing::info!(token = caller.name(), "a Redis client has requested a failover");
         let server = Arc::clone(self);
         let primary = topology.primary.clone();
-        self.tasks.spawn_until(self.stop.clone(), async move {
+        self.tasks.spawn_for_request_until("redis_failover", self.stop.clone(), async move {
             let deadline = server.replica.deadline_or_default(None);
             match server.replica.shared.promotion.replace(primary.as_deref(), deadline).await {
                 Ok(primary) => tracing::info!(primary, "the requested failover is complete"),

@@ -6,9 +6,9 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use erased::SpawnErased as _;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
+use runtime::Spawn as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::TaskTracker;
@@ -26,9 +26,10 @@ impl Lanes {
     pub(super) fn start(tasks: &TaskTracker) -> Self {
         let start = |_| {
             let (sender, connections) = mpsc::channel::<BoxFuture<'static, ()>>(QUEUE_MAX);
-            tasks.spawn_erased(
-                ReceiverStream::new(connections).for_each_concurrent(None, |connection| connection),
-            );
+            let serving =
+                ReceiverStream::new(connections).for_each_concurrent(None, |connection| connection);
+            // In an essential task, the panic of a command's blocking work would stop the node.
+            tasks.spawn_for_request("redis_lane", serving);
             sender
         };
         let threads = tokio::runtime::Handle::current().metrics().num_workers();

@@ -2,10 +2,11 @@
 //! [pauses](crate::driver::PausedWrites) all other writes. Reads go on meanwhile.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use mutex::Mutex;
 use redis::{Batch, Error, Output};
 use replication::command::Record;
 use replication::{Index, Position};
@@ -56,7 +57,9 @@ impl Server {
 
         let server = Arc::clone(self);
         let batch = Arc::clone(batch);
-        let evaluated = crate::blocking::run(move || server.evaluate(paused, &batch, from));
+        let evaluated = crate::blocking::run("evaluate_long_write", move || {
+            server.evaluate(paused, &batch, from)
+        });
         let (charged, pending) = evaluated.await?;
         let deadline = self.replica.deadline_or_default(None);
         self.replica.acknowledged(pending, self.ack(), deadline).await?;
@@ -178,6 +181,6 @@ impl Procedure for Evaluated {
         for key in &self.touched_keys {
             state.count_puts(key).fetch_add(1, Relaxed);
         }
-        Ok(std::mem::take(&mut *self.effects.lock().unwrap_or_else(PoisonError::into_inner)))
+        Ok(std::mem::take(&mut *self.effects.lock()))
     }
 }

@@ -1,9 +1,9 @@
 //! The metrics of the Redis listener.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use mutex::Mutex;
 use redis::{Error, Kind};
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, Registry, SECONDS};
 
@@ -53,13 +53,13 @@ impl Metrics {
 
     pub(super) fn count_error(&self, error: &Error) {
         let code = known_code(error).unwrap_or("other");
-        let mut series = self.error_series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.error_series.lock();
         series.entry(code).or_insert_with(|| self.errors.with(&[code])).inc();
     }
 
     /// Returns the number of error replies for each code that has occurred.
     pub(super) fn error_counts(&self) -> Vec<(&'static str, u64)> {
-        let series = self.error_series.lock().unwrap_or_else(PoisonError::into_inner);
+        let series = self.error_series.lock();
         series.iter().map(|(code, counter)| (*code, counter.get())).collect()
     }
 

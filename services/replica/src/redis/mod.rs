@@ -34,7 +34,7 @@ use chassis::config::ProtocolListener;
 use chassis::rate_limit::RateLimits;
 use chassis::wire::{self, MemoryPolicy};
 use chassis::{Context, StartError};
-use erased::SpawnErased as _;
+use runtime::Spawn as _;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -123,9 +123,9 @@ pub(crate) fn serve(
         stop: context.stop.clone(),
     });
     let following = Arc::clone(&server).follow_primary();
-    context.tasks.spawn_until(context.stop.clone(), following);
+    context.tasks.spawn_until("redis_follow_primary", context.stop.clone(), following);
     let following_bus = Arc::clone(&server).follow_bus();
-    context.tasks.spawn_until(context.stop.clone(), following_bus);
+    context.tasks.spawn_until("redis_follow_bus", context.stop.clone(), following_bus);
     let lanes = Arc::new(Lanes::start(&context.tasks));
     for listener in config.redis.all_listeners() {
         if !listener.listen.is_empty() {

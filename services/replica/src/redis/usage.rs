@@ -1,10 +1,11 @@
 //! Counts the commands and the bytes of all connections, for `INFO` and the metrics.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mutex::{Mutex, MutexGuard};
 use redis::CommandStatistics;
 use telemetry::metrics::{Counter, Family, Registry};
 
@@ -46,7 +47,7 @@ impl Usage {
     }
 
     fn commands(&self) -> MutexGuard<'_, Vec<Arc<CommandUsage>>> {
-        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
+        self.commands.lock()
     }
 
     fn command(&self, name: &'static str) -> Arc<CommandUsage> {

@@ -6,8 +6,9 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use mutex::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use storage::Scrub;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -32,7 +33,7 @@ impl NodeFiles {
     }
 
     fn damaged(&self) -> MutexGuard<'_, Option<TableFile>> {
-        self.damaged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.damaged.lock()
     }
 
     /// Returns the damaged table, or the state's directory if a read has found the damage.

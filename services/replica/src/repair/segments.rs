@@ -61,7 +61,8 @@ impl SegmentRepair {
     async fn repair(&self, fault: &Fault) -> io::Result<()> {
         let wal = self.wal.clone();
         let segment = fault.clone();
-        let mut unreadable = blocking::run(move || wal.unreadable(&segment)).await?;
+        let mut unreadable =
+            blocking::run("check_segment", move || wal.unreadable(&segment)).await?;
         let mut copies = Vec::new();
         // Newest first, because a compaction also removes the older ranges.
         for range in unreadable.remove(&GROUP).unwrap_or_default().into_iter().rev() {
@@ -109,7 +110,11 @@ impl SegmentRepair {
 /// Serves [`MemberOp::Entries`].
 pub(crate) async fn serve(wal: Wal, range: RangeInclusive<Index>) -> MemberReply {
     let from = *range.start();
-    match blocking::run(move || wal.try_read_ranges(GROUP, &[range], REPLY_BYTES)).await {
+    match blocking::run("read_repair_range", move || {
+        wal.try_read_ranges(GROUP, &[range], REPLY_BYTES)
+    })
+    .await
+    {
         Ok(entries) if entries.first().is_some_and(|first| first.index == from) => {
             let encode = |entry: &Entry| (entry.term.0, STANDARD.encode(&entry.payload));
             MemberReply::Entries(entries.iter().map(encode).collect())

@@ -7,7 +7,6 @@ use std::time::Duration;
 use chassis::problem::chain;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use super::ReplicaHandle;
 use crate::blocking;
@@ -22,26 +21,17 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Maximum number of unapplied keys that [`visible_counts`] reads from the engine.
 const MAX_UNAPPLIED_KEYS: usize = 1024;
 
-/// Counts the keys of each engine that this node opens. A shutdown waits for `tasks`, and so for a scan
-/// to notice `stop` and release the engine.
-pub(crate) async fn count_keys(
-    replica: ReplicaHandle,
-    tasks: TaskTracker,
-    stop: CancellationToken,
-) {
+/// Counts the keys of each engine that this node opens. `stop` ends a scan early.
+pub(crate) async fn count_keys(replica: ReplicaHandle, stop: CancellationToken) {
     loop {
         let engine = Arc::clone(&replica.view().engine);
         let mut delay = POLL_INTERVAL;
         if engine.key_counts().is_none() && replica.view().quarantine.is_none() {
             let disk = replica.shared.disk.clone();
             let stop = stop.clone();
-            let token = tasks.token();
-            let scan = blocking::run(move || {
+            let scan = blocking::scan("count_keys", move || {
                 // On a full disk, the engine frees space only while no snapshot is open.
-                let result = engine.count_keys(&|| stop.is_cancelled() || disk.is_low());
-                drop(engine);
-                drop(token);
-                result
+                engine.count_keys(&|| stop.is_cancelled() || disk.is_low())
             });
             if let Err(error) = scan.await {
                 tracing::warn!(error = chain(&error), "cannot count the keys; retrying");

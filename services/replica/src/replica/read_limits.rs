@@ -108,7 +108,7 @@ async fn run_blocking<T: Send + 'static>(
 ) -> T {
     let permit = Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
     // The permit travels with the result: the thread continues if the request is cancelled.
-    blocking::run(move || (read(), permit)).await.0
+    blocking::run("long_read", move || (read(), permit)).await.0
 }
 
 #[cfg(test)]

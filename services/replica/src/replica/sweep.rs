@@ -14,7 +14,6 @@ use replication::command::Change;
 use replication::{AckLevel, Index};
 use telemetry::trace::Span;
 use tokio::time::sleep;
-use tokio_util::task::TaskTracker;
 
 use super::ReplicaHandle;
 use super::read::ReadError;
@@ -54,16 +53,14 @@ enum SweepError {
     Interrupted,
 }
 
-/// Runs on every node, and sleeps until the driver finds work. A shutdown waits for `tasks`, and so for
-/// a read to release the engine.
-pub(crate) async fn run(replica: ReplicaHandle, tasks: TaskTracker, job: Job) {
+/// Runs on every node, and sleeps until the driver finds work.
+pub(crate) async fn run(replica: ReplicaHandle, job: Job) {
     loop {
         replica.shared.sweep_due.notified().await;
         loop {
             let engine = Arc::clone(&replica.view().engine);
             let Some(unused) = engine.unused_elements() else { break };
-            let pass =
-                Pass { replica: &replica, engine: &engine, unused, tasks: &tasks, job: &job };
+            let pass = Pass { replica: &replica, engine: &engine, unused, job: &job };
             if !unused.has_work() || !pass.may_continue() {
                 break;
             }
@@ -105,7 +102,6 @@ struct Pass<'a> {
     replica: &'a ReplicaHandle,
     engine: &'a Arc<dyn Engine>,
     unused: &'a UnusedElements,
-    tasks: &'a TaskTracker,
     job: &'a Job,
 }
 
@@ -186,14 +182,12 @@ impl Pass<'_> {
             return Err(SweepError::Interrupted);
         }
         let engine = Arc::clone(self.engine);
-        let token = self.tasks.token();
-        let found = blocking::run(move || {
+        let found = blocking::scan("find_unused_elements", move || {
             let entry = search.next_entry(&*engine, max_records);
-            drop(engine);
-            drop(token);
-            entry.map(|entry| (search, entry))
+            Ok(entry.map(|entry| (search, entry)))
         });
-        found.await.map_err(|error| match error {
+        let found = found.await.unwrap_or_else(|error| Err(SearchError::Engine(error)));
+        found.map_err(|error| match error {
             SearchError::Engine(error) => self.replica.read_error(self.engine, error).into(),
             SearchError::Layout(error) => SweepError::Layout(error),
         })

@@ -2,13 +2,14 @@
 //! apply lag but does not delay acknowledgements.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use chassis::problem::chain;
+use mutex::Mutex;
 use replication::digest::Sum;
 use replication::{Head, Index, Position};
 use tokio::sync::mpsc;
@@ -78,12 +79,8 @@ pub(crate) enum ApplyResult {
 pub(crate) struct DigestHistory(Arc<Mutex<VecDeque<(Head, Sum)>>>);
 
 impl DigestHistory {
-    fn lock(&self) -> std::sync::MutexGuard<'_, VecDeque<(Head, Sum)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn push(&self, head: Head, root: Sum) {
-        let mut digests = self.lock();
+        let mut digests = self.0.lock();
         if digests.len() == DIGESTS_MAX {
             digests.pop_front();
         }
@@ -92,18 +89,18 @@ impl DigestHistory {
 
     /// Returns the digest of the state after the entry at `index`.
     pub(crate) fn at(&self, index: Index) -> Option<(Head, Sum)> {
-        let digests = self.lock();
+        let digests = self.0.lock();
         let position = digests.partition_point(|(head, _)| head.index() < index);
         digests.get(position).filter(|(head, _)| head.index() == index).copied()
     }
 
     pub(crate) fn last(&self) -> Option<(Head, Sum)> {
-        self.lock().back().copied()
+        self.0.lock().back().copied()
     }
 
     /// Restarts the history at the state of `engine`.
     pub(crate) fn reset(&self, engine: &dyn Engine) {
-        let mut digests = self.lock();
+        let mut digests = self.0.lock();
         digests.clear();
         digests.push_back((engine.applied().head, engine.root()));
     }
@@ -161,7 +158,7 @@ impl ApplyThread {
         let activity = ApplyActivity::default();
         let reported = activity.clone();
         let run = move || worker.run(&inbox, &reported);
-        let thread = std::thread::Builder::new().name("apply".into()).spawn(run)?;
+        let thread = runtime::spawn_thread("apply", run)?;
         Ok((Self { activity, tasks: Some(tasks), thread: Some(thread) }, result))
     }
 

@@ -6,9 +6,10 @@
 //! another program may take the rest.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use mutex::Mutex;
 use storage::SpaceReserve;
 
 use super::engine::Engine;
@@ -83,9 +84,9 @@ impl DiskSpace {
         // An entry is written to the engine's journal and then to a table.
         let headroom = engine.table_bytes().min(HEADROOM_MAX) + 2 * unapplied_bytes;
         let required = self.shared.min_free_bytes.saturating_add(headroom);
-        let is_near = self.lock().free < required.saturating_add(TIGHT_BYTES);
+        let is_near = self.shared.usage.lock().free < required.saturating_add(TIGHT_BYTES);
         let transient = if is_near { engine.transient_bytes() } else { 0 };
-        let mut usage = self.lock();
+        let mut usage = self.shared.usage.lock();
         usage.required = required;
         usage.transient = transient;
         usage.is_log_full = is_log_full;
@@ -96,7 +97,7 @@ impl DiskSpace {
     /// Measures the file system, and releases the reserve if it is needed.
     pub(crate) fn refresh(&self) {
         let Shared { dir, min_free_bytes, reserve, is_low, .. } = &*self.shared;
-        let mut usage = self.lock();
+        let mut usage = self.shared.usage.lock();
         let Ok(free) = storage::free_bytes(dir) else { return };
         usage.free = free;
         let low = usage.available() < usage.required
@@ -119,7 +120,7 @@ impl DiskSpace {
 
     /// Allocates the reserve if it is missing and space permits.
     pub(crate) fn restore_reserve(&self) {
-        let mut usage = self.lock();
+        let mut usage = self.shared.usage.lock();
         if usage.reserved == 0 && !self.is_low() {
             self.shared.reserve.acquire();
             usage.reserved = self.shared.reserve.held_bytes();
@@ -135,30 +136,31 @@ impl DiskSpace {
     /// Returns whether a full disk has the space for another put that shrinks a record. Such puts must
     /// leave the engine enough to apply deletes and to compact.
     pub(crate) fn has_space_for_rewrites(&self, unapplied_bytes: u64) -> bool {
-        let usage = self.lock();
+        let usage = self.shared.usage.lock();
         let needed = REOPEN_BYTES + 2 * unapplied_bytes;
         usage.stalled.is_none() && usage.free.saturating_add(usage.reserved) >= needed
     }
 
     /// Free space that the WAL must leave to the engine.
     pub(crate) fn engine_minimum(&self) -> u64 {
-        self.shared.min_free_bytes.max(REOPEN_BYTES).saturating_sub(self.lock().reserved)
+        let reserved = self.shared.usage.lock().reserved;
+        self.shared.min_free_bytes.max(REOPEN_BYTES).saturating_sub(reserved)
     }
 
     /// Returns whether the engine has stopped and lacks the space to resume.
     pub(crate) fn is_starved(&self) -> bool {
-        let usage = self.lock();
+        let usage = self.shared.usage.lock();
         usage.stalled.is_some() && usage.available() < self.shared.min_free_bytes.max(REOPEN_BYTES)
     }
 
     /// Returns whether a lack of space can explain a failure of the engine's worker.
     pub(crate) fn was_low(&self) -> bool {
-        self.lock().was_low
+        self.shared.usage.lock().was_low
     }
 
     /// Returns whether puts are rejected or soon will be.
     pub(crate) fn is_tight(&self) -> bool {
-        let usage = self.lock();
+        let usage = self.shared.usage.lock();
         self.is_low() || usage.available() < usage.required.saturating_add(TIGHT_BYTES)
     }
 
@@ -166,18 +168,18 @@ impl DiskSpace {
     /// output of a failed compaction.
     pub(crate) fn is_enough_to_reopen(&self) -> bool {
         self.refresh();
-        self.lock().available() >= REOPEN_BYTES
+        self.shared.usage.lock().available() >= REOPEN_BYTES
     }
 
     /// Records that the engine has run out of space.
     pub(crate) fn stall(&self, reason: &str) {
-        self.lock().stalled = Some(reason.to_owned());
+        self.shared.usage.lock().stalled = Some(reason.to_owned());
         self.refresh();
     }
 
     /// Records that the engine applies entries again.
     pub(crate) fn resume(&self) {
-        let mut usage = self.lock();
+        let mut usage = self.shared.usage.lock();
         usage.stalled = None;
         usage.was_low = false;
         drop(usage);
@@ -186,7 +188,7 @@ impl DiskSpace {
 
     /// The `disk` check of `/readyz`.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let usage = self.lock();
+        let usage = self.shared.usage.lock();
         if let Some(reason) = &usage.stalled {
             return Err(format!(
                 "the disk is full and the storage engine is waiting for space ({reason}); only \
@@ -202,9 +204,5 @@ impl DiskSpace {
         } else {
             Ok(())
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Usage> {
-        self.shared.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -61,7 +61,7 @@ impl<'a> SnapshotSender<'a> {
         if !Arc::ptr_eq(&view.engine, self.engine) {
             return Err(PeerError::Closed);
         }
-        Ok(blocking::run(move || view.engine.snapshot()).await?)
+        Ok(blocking::run("pin_snapshot", move || view.engine.snapshot()).await?)
     }
 
     /// Sends the state, starting with `first`, and returns the position that the receiver reaches.
@@ -88,7 +88,9 @@ impl<'a> SnapshotSender<'a> {
     async fn send_single_snapshot(&mut self, snapshot: Arc<dyn Snapshot>) -> Result<Head> {
         let (chunks, mut receiver) = mpsc::channel(1);
         let source = Arc::clone(&snapshot);
-        let reader = blocking::run(move || read_chunks(&*source, Bound::Unbounded, &chunks));
+        let reader = blocking::run("read_snapshot", move || {
+            read_chunks(&*source, Bound::Unbounded, &chunks)
+        });
         while let Some(Chunk { records, bytes }) = receiver.recv().await {
             self.send_frame(wire::encode_large(&FromPrimary::Records { records }, bytes)).await?;
             // This protocol has no keepalive, so a longer pause would look like a dead connection.
@@ -191,7 +193,7 @@ impl<'a> SnapshotSender<'a> {
         let (chunks, mut receiver) = mpsc::channel(1);
         let source = Arc::clone(snapshot);
         // The thread stops when the receiver is dropped.
-        let reader = blocking::run(move || read_chunks(&*source, start, &chunks));
+        let reader = blocking::run("read_snapshot", move || read_chunks(&*source, start, &chunks));
         let deadline = Instant::now() + SLICE_TIME;
         let mut slice_bytes = 0;
         while let Some(Chunk { records, bytes }) = receiver.recv().await {

@@ -14,11 +14,12 @@ mod static_primary;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api::copy_progress::CopyStatus;
 use chassis::Context;
 use chassis::copy_progress::CopyTracker;
+use mutex::{Mutex, MutexGuard};
 use replication::MemberId;
 use tokio::sync::watch;
 
@@ -184,7 +185,7 @@ impl Survey {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock()
     }
 
     fn profile(&self) -> Profile {

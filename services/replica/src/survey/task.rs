@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use chassis::Context;
 use chassis::problem::chain;
-use erased::SpawnErased as _;
 use futures_util::StreamExt as _;
+use runtime::Spawn as _;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::task::TaskTracker;
 
 use super::diagnosis::{self, OwnAddress};
 use super::static_primary::{Claimant, objection};
@@ -32,8 +31,6 @@ pub(crate) struct SurveyTask {
     survey: Survey,
     inbox: mpsc::Sender<Input>,
     dir: DataDir,
-    /// Makes a shutdown wait for a write of the manifest.
-    tasks: TaskTracker,
     address: OwnAddress,
     peers: Vec<Peer>,
     /// See [`Claimant`].
@@ -69,7 +66,6 @@ impl SurveyTask {
             survey,
             inbox,
             dir,
-            tasks: context.tasks.clone(),
             address: OwnAddress { listen: context.peer_listen, url },
             peers: others.iter().map(|member| Peer::new(&member.name, &member.peer_url)).collect(),
             was_primary,
@@ -86,11 +82,8 @@ impl SurveyTask {
     pub(crate) async fn spawn(self, context: &Context<Settings>) -> oneshot::Receiver<String> {
         let (fenced, reason) = oneshot::channel();
         let (first_round, done) = oneshot::channel();
-        let stop = context.stop.clone();
-        context.tasks.spawn_erased(async move {
-            if let Some(reason) = stop.run_until_cancelled(self.run(first_round)).await {
-                let _ = fenced.send(reason);
-            }
+        context.tasks.spawn_until("survey", context.stop.clone(), async move {
+            let _ = fenced.send(self.run(first_round).await);
         });
         if Mode::of(&context.config.replication) == Mode::StaticPrimary {
             let _ = tokio::time::timeout(STARTUP_TIMEOUT, done).await;
@@ -255,7 +248,8 @@ impl SurveyTask {
             return;
         }
         let mut dir = self.dir.clone();
-        match self.tasks.spawn_blocking_erased(move || dir.store().map(|()| dir)).await {
+        let store = move || dir.store().map(|()| dir);
+        match runtime::spawn_blocking("store_manifest", store).await {
             Ok(Ok(stored)) => self.dir = stored,
             Ok(Err(error)) => {
                 tracing::debug!(error = chain(&error), "cannot update the manifest");
@@ -276,7 +270,7 @@ pub(crate) fn publish_cluster_id(
     }
     let members = context.members.clone();
     let stop = context.stop.clone();
-    context.tasks.spawn_until(stop, async move {
+    context.tasks.spawn_until("publish_cluster_id", stop, async move {
         let identified = view.wait_for(|view| view.cluster_id().is_some()).await;
         if let Some(id) = identified.ok().and_then(|view| view.cluster_id()) {
             members.set_cluster_id(id);

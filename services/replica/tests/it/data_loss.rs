@@ -14,6 +14,7 @@ use crate::cluster_fixture::Cluster;
 use crate::support::{http, send, send_expiring, send_unacknowledged};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn writer_disconnect_does_not_commit_its_write() {
     let cluster = Cluster::start(3, |_| ()).await;
     cluster.link(0, Link::Paused);
@@ -63,6 +64,7 @@ fn parse_page(page: &Value) -> (api::replica::Position, Vec<u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn all_nodes_show_one_order_and_no_partial_batch() {
     let cluster = Cluster::start(3, |_| ()).await;
     let stop = CancellationToken::new();

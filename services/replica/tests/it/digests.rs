@@ -89,6 +89,7 @@ async fn diverge(cluster: &mut Cluster, node: usize) {
 }
 
 /// Writes enough entries for the primary to log another digest.
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn write_past_digest(cluster: &Cluster, node: usize) {
     let url = cluster.url(node, "/v1/kv/much/");
     let next = Arc::new(AtomicUsize::new(0));

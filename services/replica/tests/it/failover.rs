@@ -21,6 +21,7 @@ async fn try_promote(cluster: &Cluster, node: usize) -> BufferedResponse {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn switchover_fails_no_request_and_loses_no_write() {
     let cluster = start(3).await;
     assert_eq!(cluster.put(0, "old", "x").await.status, StatusCode::OK);

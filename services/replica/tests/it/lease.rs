@@ -253,6 +253,7 @@ async fn lagging_member_defers_to_current_one_even_if_only_it_reaches_coordinato
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn switchover_transfers_lease_and_fails_no_write() {
     let (cluster, etcd) = start(LONG_TTL).await;
     primary(&cluster, &etcd).await;

@@ -84,6 +84,7 @@ async fn retry_is_deduplicated_by_next_primary_and_after_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn pagination_skips_and_repeats_no_key_under_concurrent_writes() {
     let cluster = Cluster::start(2, |_| ()).await;
     let stable_key = |i: usize| format!("p/{i:03}");

@@ -331,6 +331,7 @@ impl Counter {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn slots_move_under_load_while_primaries_change() {
     const KEYS: usize = 12;
     let clusters = start(3, Failover::Manual).await;
@@ -405,6 +406,7 @@ async fn lose_primary(cluster: &mut Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 async fn migration_continues_after_both_primaries_die() {
     const KEYS: usize = 240;
     let [mut a, mut b] = start(3, Failover::Manual).await;

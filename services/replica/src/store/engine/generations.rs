@@ -7,9 +7,10 @@
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use chassis::problem::chain;
+use mutex::{Mutex, MutexGuard};
 
 use super::fjall::Store;
 use super::{Applied, Engine, EngineError, Result, io_error};
@@ -114,7 +115,7 @@ impl Generations {
     }
 
     fn lock_current(&self) -> MutexGuard<'_, String> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     fn clear_except(&self, current: &str) -> Result<()> {

@@ -97,6 +97,8 @@ pub(crate) enum EngineError {
     DamagedFile(std::path::PathBuf),
     #[error("the storage engine is reopening after the disk was full; retry shortly")]
     Reopening,
+    #[error("reading the stored state caused a panic; the data may be corrupt")]
+    Panicked,
     #[error("cannot replay the log into the storage engine: {0}")]
     Replay(String),
     #[error("cannot {action} {}", path.display())]
@@ -137,7 +139,7 @@ impl EngineError {
                     | Error::InvalidTag(_)
                     | Error::Unrecoverable
             ),
-            Self::Reopening | Self::Replay(_) | Self::Io { .. } => false,
+            Self::Reopening | Self::Panicked | Self::Replay(_) | Self::Io { .. } => false,
         }
     }
 

@@ -5,9 +5,9 @@
 //! sweep therefore checks all owner records only once after the engine is opened.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use mutex::{Mutex, MutexGuard};
 use redis::elements::{self, CollectionId};
 use replication::Index;
 
@@ -47,7 +47,7 @@ pub(crate) struct UsedSize {
 
 impl UnusedElements {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records a batch. Snapshots must show it already, or a pass could find its sources still in use.

@@ -4,9 +4,9 @@
 //! the records that existed when the database was opened.
 
 use std::ops::Bound;
-use std::sync::{MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use mutex::MutexGuard;
 use redis::elements::{self, CollectionId};
 use replication::Index;
 use replication::command::Space;
@@ -23,7 +23,7 @@ impl Store {
     /// Locks the counts of the records that existed when the database was opened. They are `None` until
     /// the scan has finished.
     pub(super) fn initial_counts(&self) -> MutexGuard<'_, Option<KeyCounts>> {
-        self.initial_counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.initial_counts.lock()
     }
 
     pub(super) fn current_counts(&self) -> Option<(Index, KeyCounts)> {
@@ -35,7 +35,7 @@ impl Store {
 
     pub(super) fn count_initial_keys(&self, should_stop: &dyn Fn() -> bool) -> Result<()> {
         // A batch holds this lock until its counts are recorded, so they match the snapshot.
-        let between_batches = self.footprints.lock().unwrap_or_else(PoisonError::into_inner);
+        let between_batches = self.footprints.lock();
         let (snapshot, _) = self.pin()?;
         let counts_since_open = self.metadata().counts_since_open;
         drop(between_batches);

@@ -23,8 +23,8 @@ mod slow_disk;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use fjall::config::PartitioningPolicy;
@@ -32,6 +32,7 @@ use fjall::{
     AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode,
     Readable,
 };
+use mutex::{Mutex, MutexGuard, RwLock};
 use replication::command::{Record, Space};
 use replication::digest::Sum;
 use replication::{Index, Position};
@@ -210,24 +211,24 @@ impl Store {
     pub(crate) fn buffered_bytes(&self) -> u64 {
         let Ok(opened) = self.writer() else { return 0 };
         let sealed = opened.keyspace.sealed_memtable_count() as u64 * memtables::BYTES;
-        let footprints = self.footprints.lock().unwrap_or_else(PoisonError::into_inner).bytes();
+        let footprints = self.footprints.lock().bytes();
         opened.memtable_bytes() + sealed + footprints as u64
     }
 
     /// Frees the memory that [`Store::buffered_bytes`] reports. Blocks until the tables are written.
     pub(crate) fn flush_buffers(&self) -> Result<()> {
-        *self.footprints.lock().unwrap_or_else(PoisonError::into_inner) = FootprintCache::default();
+        *self.footprints.lock() = FootprintCache::default();
         let opened = self.writer()?;
         Ok(memtables::flush_all(&opened.database, &opened.keyspace)?)
     }
 
     fn reader(&self) -> Result<Arc<OpenDatabase>> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read();
         state.opened.clone().filter(|_| state.is_readable).ok_or(EngineError::Reopening)
     }
 
     fn writer(&self) -> Result<Arc<OpenDatabase>> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read();
         state.opened.clone().ok_or(EngineError::Reopening)
     }
 
@@ -237,8 +238,8 @@ impl Store {
         Ok(self.reader()?.keyspace.get(META)?.is_some())
     }
 
-    fn metadata(&self) -> std::sync::MutexGuard<'_, Metadata> {
-        self.metadata.lock().unwrap_or_else(PoisonError::into_inner)
+    fn metadata(&self) -> MutexGuard<'_, Metadata> {
+        self.metadata.lock()
     }
 
     /// Pins the current state, and returns it with the size of its records.
@@ -252,8 +253,8 @@ impl Store {
         Ok((StoreSnapshot { snapshot, opened, applied, root: digest.root(), slow_disk }, live))
     }
 
-    fn index_bounds(&self) -> std::sync::MutexGuard<'_, IndexBounds> {
-        self.index_bounds.lock().unwrap_or_else(PoisonError::into_inner)
+    fn index_bounds(&self) -> MutexGuard<'_, IndexBounds> {
+        self.index_bounds.lock()
     }
 
     fn write(&self, batch: &Batch<'_>, metadata: &Metadata) -> Result<()> {
@@ -304,7 +305,7 @@ impl Engine for Store {
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>> {
         let mut next = self.metadata().clone();
         let opened = self.writer()?;
-        let mut footprints = self.footprints.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut footprints = self.footprints.lock();
         let batch =
             footprints.batch(entries, &mut next.digest, &opened.records, |key| opened.get(key))?;
         for entry in entries {
@@ -386,7 +387,7 @@ impl Engine for Store {
     }
 
     fn reopen(&self) -> Result<bool> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         if state.opened.as_ref().is_some_and(|opened| Arc::strong_count(opened) > 1) {
             return Ok(false);
         }
@@ -398,15 +399,15 @@ impl Engine for Store {
             OpenDatabase::new(&self.dir, &self.group, self.cache_bytes, Compaction::Manual)?;
         *self.initial_counts() = None;
         *self.metadata() = metadata;
-        *self.footprints.lock().unwrap_or_else(PoisonError::into_inner) = FootprintCache::default();
+        *self.footprints.lock() = FootprintCache::default();
         *self.index_bounds() = IndexBounds::default();
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         state.opened = Some(Arc::new(opened));
         Ok(true)
     }
 
     fn resume(&self) {
-        self.state.write().unwrap_or_else(PoisonError::into_inner).is_readable = true;
+        self.state.write().is_readable = true;
     }
 
     fn table_bytes(&self) -> u64 {

@@ -11,8 +11,8 @@
 //!
 //! Each step is atomic, and reopening removes the files that it has replaced.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use fjall::{AbstractTree as _, PersistMode};
@@ -95,7 +95,7 @@ impl Store {
     /// reader still uses it.
     pub(super) fn restart(&self, compaction: Compaction) -> Result<bool> {
         self.writer()?.database.persist(PersistMode::SyncAll)?;
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         let Some(opened) = &state.opened else { return Err(EngineError::Reopening) };
         if !poll(|| Arc::strong_count(opened) == 1) {
             return Ok(false);

@@ -56,6 +56,7 @@ mod tests {
     type Read = fn(&Store, &dyn Snapshot);
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test controls its runtime's only worker")]
     fn read_that_waits_for_flush_on_slow_disk_does_not_block_other_tasks() {
         let reads: [(&str, Read); 7] = [
             ("get", |store, _| drop(store.get(b"k").unwrap())),
