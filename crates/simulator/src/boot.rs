@@ -13,16 +13,24 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use mutex::Mutex;
 use runtime::simulation::{self, Host, HttpError, HttpResponse, Listener, Stream};
+use sim::Rng;
 use sim::disk::SimDisk;
 use storage::FileSystem;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::http::Pools;
-use crate::network::{MachineId, Socket};
-use crate::world::Shared;
+use crate::network::{MachineId, Network};
 use crate::{clock, logs};
 
 const DEFAULT_DISK_DELAY: Duration = Duration::from_millis(2);
+
+/// The state that all machines of a run share.
+pub(crate) struct Shared {
+    pub(crate) network: Network,
+    pub(crate) rng: Mutex<Rng>,
+    /// The machine of each task that has panicked.
+    pub(crate) panics: Mutex<Vec<Arc<str>>>,
+}
 
 /// The parts of a machine that outlive its process.
 pub(crate) struct Hardware {
@@ -151,11 +159,6 @@ impl Boot {
         Ok(())
     }
 
-    pub(crate) async fn dial(self: Arc<Self>, address: SocketAddr) -> io::Result<Socket> {
-        self.ensure_running()?;
-        self.hardware.world.network.connect(self.hardware.id, address).await
-    }
-
     /// Makes this the process of the thread until the guard is dropped.
     fn enter(self: &Arc<Self>) -> Entered<'_> {
         Entered {
@@ -202,8 +205,12 @@ impl Host for Boot {
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let dialing = self.this().dial(address);
-        async move { Ok(Box::new(dialing.await?) as Box<dyn Stream>) }.boxed()
+        let boot = self.this();
+        Box::pin(async move {
+            boot.ensure_running()?;
+            let socket = boot.hardware.world.network.connect(boot.hardware.id, address).await?;
+            Ok(Box::new(socket) as Box<dyn Stream>)
+        })
     }
 
     fn send(
@@ -211,7 +218,7 @@ impl Host for Boot {
         request: http::Request<Bytes>,
         connect_timeout: Duration,
     ) -> BoxFuture<'static, Result<HttpResponse, HttpError>> {
-        self.pools.send(&self.this(), request, connect_timeout)
+        self.pools.send(self.this.clone(), request, connect_timeout)
     }
 }
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::pin::Pin;
+use std::sync::Weak;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,11 +17,9 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use mutex::Mutex;
-use runtime::simulation::{self, Host as _};
+use runtime::simulation::{self, Host, Stream};
 pub use runtime::simulation::{HttpError, HttpResponse};
-
-use crate::boot::Boot;
-use crate::network::Socket;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Shorter than the time after which a server closes an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,12 +42,12 @@ pub(crate) struct Pools(Mutex<BTreeMap<Duration, Client<Connector, Full<Bytes>>>
 impl Pools {
     pub(crate) fn send(
         &self,
-        boot: &Arc<Boot>,
+        process: Weak<dyn Host>,
         request: Request<Bytes>,
         connect_timeout: Duration,
     ) -> BoxFuture<'static, Result<HttpResponse, HttpError>> {
         let build = || {
-            let connector = Connector { boot: Arc::downgrade(boot), connect_timeout };
+            let connector = Connector { process, connect_timeout };
             let mut builder = Client::builder(connector.clone());
             builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT).build(connector)
         };
@@ -77,7 +76,7 @@ fn classify(error: legacy::Error) -> HttpError {
 /// Opens the connections of a pool, and runs its tasks. As with reqwest, no node waits for those.
 #[derive(Clone)]
 struct Connector {
-    boot: Weak<Boot>,
+    process: Weak<dyn Host>,
     connect_timeout: Duration,
 }
 
@@ -91,27 +90,59 @@ impl tower::Service<Uri> for Connector {
     }
 
     fn call(&mut self, url: Uri) -> Self::Future {
-        let Self { boot, connect_timeout } = self.clone();
+        let Self { process, connect_timeout } = self.clone();
         Box::pin(async move {
-            let boot = boot.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+            let process = process.upgrade().ok_or(io::ErrorKind::NotConnected)?;
             let host = url.host().ok_or(io::ErrorKind::InvalidInput)?;
-            let addresses = boot.resolve(&format!("{host}:{}", url.port_u16().unwrap_or(80)))?;
-            let socket = tokio::time::timeout(connect_timeout, boot.dial(addresses[0])).await??;
-            Ok(TokioIo::new(socket))
+            let addresses = process.resolve(&format!("{host}:{}", url.port_u16().unwrap_or(80)))?;
+            let socket =
+                tokio::time::timeout(connect_timeout, process.connect(addresses[0])).await??;
+            Ok(TokioIo::new(Socket(socket)))
         })
     }
 }
 
 impl hyper::rt::Executor<BoxFuture<'static, ()>> for Connector {
     fn execute(&self, task: BoxFuture<'static, ()>) {
-        if let Some(boot) = self.boot.upgrade() {
-            boot.spawn(task);
+        if let Some(process) = self.process.upgrade() {
+            process.spawn(task);
         }
     }
 }
 
+/// A stream with the trait that the pool requires.
+struct Socket(Box<dyn Stream>);
+
 impl Connection for Socket {
     fn connected(&self) -> Connected {
         Connected::new()
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

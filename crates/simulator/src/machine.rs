@@ -8,9 +8,8 @@ use mutex::Mutex;
 use sim::disk::SimDisk;
 use tokio::task::JoinHandle;
 
-use crate::boot::{Boot, Hardware};
+use crate::boot::{Boot, Hardware, Shared};
 use crate::network::{self, MachineId};
-use crate::world::Shared;
 
 /// A machine with one process, one disk and one address. Clones share it.
 #[derive(Clone)]

@@ -10,6 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
+use crate::boot::Shared;
 use crate::machine::Machine;
 use crate::network::{Link, Network};
 use crate::{clock, logs};
@@ -24,14 +25,6 @@ const TIME_LIMIT: Duration = Duration::from_secs(2 * 60 * 60);
 pub struct World {
     shared: Arc<Shared>,
     client: Machine,
-}
-
-/// The state that all machines of a run share.
-pub(crate) struct Shared {
-    pub(crate) network: Network,
-    pub(crate) rng: Mutex<Rng>,
-    /// The machine of each task that has panicked.
-    pub(crate) panics: Mutex<Vec<Arc<str>>>,
 }
 
 /// Runs a test with seed 0, or with the seeds that `QUARTET_SIM_SEED` or `QUARTET_SIM_SEEDS` selects.

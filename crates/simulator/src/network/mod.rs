@@ -26,7 +26,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::clock;
 pub use link::Link;
 use link::LinkState;
-pub(crate) use socket::{Listener, Socket};
+use socket::{Listener, Socket};
 use wire::{End, EndId, Event};
 
 /// Time after which a client first repeats an unanswered SYN. It doubles with each attempt.
