@@ -114,12 +114,12 @@ async fn slow_nats_and_rest_subscribers_have_warning_that_ends() {
     }
     expect_no_finding(&broker).await;
     overrun_subscriber(&broker).await;
-    let problem = "disconnected NATS subscriber `prices` at 127.0.0.1 1 time: it read too slowly";
+    let problem = "disconnected NATS subscriber `prices` 1 time: it read too slowly";
     expect_warning(&broker, problem, "queue group").await;
 
     let stream = SseStream::open(broker.request(Method::GET, "/v1/live/subscribe/a")).await;
     overrun_subscriber(&broker).await;
-    expect_warning(&broker, "disconnected a REST subscriber of `a` 1 time", "queue group").await;
+    expect_warning(&broker, "disconnected a REST subscriber 1 time", "queue group").await;
     drop(stream);
     expect_warning_ends(broker).await;
 }

@@ -27,7 +27,6 @@ pub struct QueueSubscription {
 
 struct QueueSink {
     hub: Arc<Hub>,
-    pattern: String,
     queue: Mutex<Queue>,
     filled: Notify,
     drained: Notify,
@@ -51,7 +50,6 @@ impl Client {
         let queue = Queue { messages: VecDeque::new(), bytes: 0, charge, is_closed: false };
         let sink = Arc::new(QueueSink {
             hub: self.hub.clone(),
-            pattern: String::from_utf8_lossy(pattern).into_owned(),
             queue: Mutex::new(queue),
             filled: Notify::new(),
             drained: Notify::new(),
@@ -141,8 +139,7 @@ impl Sink for QueueSink {
         let bytes = queue.bytes + queued_bytes(message);
         if bytes > self.hub.settings().max_pending_bytes || !queue.resize(bytes) {
             self.hub.metrics.dropped_messages.add(queue.messages.len() as u64);
-            let subscriber = format_args!("a REST subscriber of `{}`", self.pattern);
-            self.hub.count_slow_subscriber("rest", &subscriber);
+            self.hub.count_slow_subscriber("rest", &"a REST subscriber");
             queue.close();
             self.drained.notify_waiters();
             return Delivery::Dropped;

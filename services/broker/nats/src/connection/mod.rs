@@ -192,14 +192,13 @@ impl Connection {
         Reply::none()
     }
 
-    /// Omits the port, so that the reconnects of one client count together.
+    /// Omits the address and the subjects, because reading the notice needs no token.
     fn count_slow_subscriber(&self, name: &str) {
         let server = &self.client.server;
         server.metrics.slow_consumers.inc();
-        let address = self.client.endpoints.client.ip().to_canonical();
         let subscriber = match name {
-            "" => format!("a NATS subscriber at {address}"),
-            name => format!("NATS subscriber `{name}` at {address}"),
+            "" => "a NATS subscriber".to_owned(),
+            name => format!("NATS subscriber `{name}`"),
         };
         server.broker.live.count_slow_subscriber("nats", &subscriber);
     }
