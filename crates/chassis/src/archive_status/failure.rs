@@ -1,10 +1,10 @@
 //! The failing jobs of the archiver, as its latest request has described them.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use mutex::Mutex;
+
 use crate::clock::Clock;
-use crate::mutex::lock;
 
 /// Time for which a report is valid. The archiver may have moved to another node, or have stopped.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -32,12 +32,12 @@ impl ReportedFailure {
         let printable = |character: char| if character.is_control() { ' ' } else { character };
         let description: String = description.chars().take(MAX_CHARS).map(printable).collect();
         let report = Report { description, received_at: self.clock.now() };
-        *lock(&self.latest) = Some(report).filter(|report| !report.description.is_empty());
+        *self.latest.lock() = Some(report).filter(|report| !report.description.is_empty());
     }
 
     pub(super) fn notice(&self) -> Result<(), String> {
         let now = self.clock.now();
-        match &*lock(&self.latest) {
+        match &*self.latest.lock() {
             Some(report) if now.saturating_duration_since(report.received_at) < LIFETIME => {
                 Err(report.description.clone())
             }

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::operation_span::OperationSpan;
-use erased::SpawnErased as _;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
+use runtime::Spawn as _;
 use telemetry::trace::{self, MAX_LINKS, WithContext as _};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -139,7 +139,7 @@ fn finish_after(mut lookup: MaybeDone<HopLookup>, state: State, late: &LateLooku
             end(state.complete(take_hops(&mut lookup), ended));
             drop(permit);
         };
-        late.tasks.spawn_erased(task.with_current_context());
+        late.tasks.spawn_for_request("span_lookup", task.with_current_context());
     } else {
         end(state.complete(take_hops(&mut lookup), ended));
     }

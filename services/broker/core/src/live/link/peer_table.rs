@@ -1,8 +1,8 @@
 //! The other brokers, and the state of the link with each.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use consensus::NodeId;
 use mutex::Mutex;
