@@ -43,6 +43,7 @@ step full releases "programs git $test_tools" "The manual examples and integrati
 step full semver semver-checks "The public library items of every release" check_semver
 step full long-tests "$test_tools" "Rust tests with all simulation seeds and the long fault runs" scripts/test --long
 step full explore programs "The state space of small Raft clusters" scripts/explore
+step full simulate programs "Real nodes under the simulator, 300 seeds" scripts/chaos simulate --seeds 300
 step full chaos "given-build $fault_tools" "Random faults, two seeds for each kind of cluster" check_chaos
 step full soak "programs java $fault_tools" "All four services under mixed faults for 20 minutes" scripts/chaos soak --seed 1
 step full mistakes "$fault_tools" "Random operator mistakes, three seeds for each kind of cluster" \
