@@ -22,8 +22,6 @@ pub mod wildcard;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use messaging::partition::AppendBatch;
-use telemetry::trace::WithContext as _;
 
 use crate::directory::TopicHandle;
 use crate::error::MessageError;
