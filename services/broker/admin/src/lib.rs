@@ -4,8 +4,7 @@
 //! No request for a message passes through this crate. It is not a protocol: its subcommands write
 //! data directories while no broker runs, so it also uses `raft-node` and `storage`.
 //!
-//! This crate is internal to the broker. Its items are not a public interface, and any release may
-//! change them.
+//! This crate is internal to Quartet, so any release may change its items.
 
 mod cluster_time;
 mod handlers;

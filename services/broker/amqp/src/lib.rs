@@ -12,8 +12,7 @@
 //! A connection is one task. `channel_set` polls only the channels that have been woken, so a channel
 //! that waits for a leader does not delay the others.
 //!
-//! This crate is internal to the broker. Its items are not a public interface, and any release may
-//! change them.
+//! This crate is internal to Quartet, so any release may change its items.
 
 mod assembly;
 mod auth;

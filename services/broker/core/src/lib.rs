@@ -4,8 +4,7 @@
 //! them over one WAL. Each partition, queue and stream group is a Raft group. One more group, the
 //! catalog, records what exists and where its replicas are. Any broker accepts any request.
 //!
-//! This crate is internal to the broker. Its items are not a public interface, and any release may
-//! change them.
+//! This crate is internal to Quartet, so any release may change its items.
 //!
 //! # The interface for protocols
 //!

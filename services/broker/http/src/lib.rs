@@ -2,8 +2,7 @@
 //!
 //! It also assembles the router of the client listener, to which the other HTTP APIs add their routes.
 //!
-//! This crate is internal to the broker. Its items are not a public interface, and any release may
-//! change them.
+//! This crate is internal to Quartet, so any release may change its items.
 
 mod handlers;
 

@@ -12,8 +12,7 @@
 //! A client sends the requests for a partition or a group to its leader, which `routing` finds. If the
 //! leader lacks the listener that the client uses, another broker takes its place and forwards them.
 //!
-//! This crate is internal to the broker. Its items are not a public interface, and any release may
-//! change them.
+//! This crate is internal to Quartet, so any release may change its items.
 
 mod auth;
 mod batch_sizes;

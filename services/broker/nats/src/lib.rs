@@ -12,8 +12,7 @@
 //!
 //! No step allocates, reads the clock, updates a metric or wakes a task for a single message.
 //!
-//! This crate is internal to the broker. Its items are not a public interface, and any release may
-//! change them.
+//! This crate is internal to Quartet, so any release may change its items.
 
 mod client;
 mod config;

@@ -4,8 +4,7 @@
 //! - `protocol`: the I/O-free rules of SQS, and the mapping of the core's errors to its faults.
 //! - `config`: the `[broker.sqs]` settings.
 //!
-//! This crate is internal to the broker. Its items are not a public interface, and any release may
-//! change them.
+//! This crate is internal to Quartet, so any release may change its items.
 
 mod config;
 mod handlers;

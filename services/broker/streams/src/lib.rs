@@ -3,8 +3,7 @@
 //! - `handlers`: parses a request, calls [`broker_core::streams`] and encodes the result.
 //! - `config`: the `[broker.streams]` settings.
 //!
-//! This crate is internal to the broker. Its items are not a public interface, and any release may
-//! change them.
+//! This crate is internal to Quartet, so any release may change its items.
 
 mod config;
 mod handlers;
