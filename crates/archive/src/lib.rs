@@ -67,6 +67,9 @@ pub struct ChangesRequest {
     /// The time of the newest recoverable point in the archive, which the service reports to operators.
     pub archived_ms: u64,
     /// Describes the archiver's failing jobs, such as retention, for operators. It is empty if none fails.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[serde(default, deserialize_with = "appended_text")]
     pub failure: String,
 }
@@ -78,6 +81,9 @@ impl ChangesRequest {
     }
 
     /// Sets [`Self::failure`].
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_failure(self, failure: String) -> Self {
         Self { failure, ..self }

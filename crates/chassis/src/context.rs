@@ -146,6 +146,9 @@ impl<C> Context<C> {
     /// service that authenticates its clients itself thereby checks credentials before options.
     ///
     /// Call it in the start function; only the first call has an effect.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn check_credentials_before_options(&self, check: Arc<CheckCredentials>) {
         let _ = self.peers.facilities.credential_check.set(CredentialCheck(check));
     }
@@ -316,6 +319,9 @@ impl Listeners {
 
     /// Declares that the service authenticates its clients itself while `is_enabled` is set. It then
     /// serves a gateway on a public address even without a tokens file.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn set_own_authentication(&self, is_enabled: Arc<AtomicBool>) {
         let _ = self.own_authentication.set(is_enabled);
     }

@@ -92,6 +92,9 @@ impl Health {
     }
 
     /// Adds a [notice](Self::notice) about a temporary condition. It is listed only while it fails.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn transient_notice(
         &self,
         name: &'static str,

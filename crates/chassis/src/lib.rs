@@ -13,7 +13,7 @@
 //! | Routing | [`routing`], [`fast_path`], [`proxy`] (users' applications), `system_routes` (probes, metrics, API reference), [`operations`] (their summary for gateways) |
 //! | Middleware | `layers`, [`budget`] (body memory), [`rate_limit`], [`deadline`], [`limit_overrides`], [`api_conventions`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
-//! | Requests | [`extract`], `options`, [`resource`] (entity tags, dry runs), `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
+//! | Requests | [`extract`], `options`, `resource` (entity tags, dry runs), `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
 //! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`], [`paging`] |
 //! | Observability | [`access_log`], [`operation_span`], `background` (untraced requests), [`wal_metrics`], [`disk_metrics`], [`group_health`], [`jobs`] (background jobs), [`copy_progress`], [`archive_status`] |
 //! | Stored data | [`scrub`] (background verification), [`offline`] (`verify-data`, `salvage`), `in_place_file` |
@@ -85,6 +85,7 @@ pub mod proxy;
 pub mod rate_limit;
 mod raw_handler;
 mod request_info;
+#[doc(hidden)]
 pub mod resource;
 pub mod routing;
 pub mod safe_to_stop;

@@ -26,6 +26,9 @@ pub struct GatewayState {
 
 impl GatewayState {
     /// Stands in for the gateway of a service that runs alone. `urls` are the nodes of that service.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn of_service(service: &str, urls: &[String]) -> Self {
         let endpoint = |url: &String| EndpointView {

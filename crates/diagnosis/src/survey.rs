@@ -213,6 +213,9 @@ impl Survey {
     }
 
     /// Returns observations that need no action, each as a sentence.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();

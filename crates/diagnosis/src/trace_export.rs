@@ -26,6 +26,9 @@ impl ExportTests {
     }
 
     /// Like [`Self::run`], for a service without a gateway.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[boxed]
     pub async fn of_nodes(fetcher: &Fetcher, targets: &[Target]) -> Self {
         let mut tests = Vec::new();

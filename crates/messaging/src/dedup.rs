@@ -11,6 +11,9 @@ use crate::ids::Millis;
 
 /// The entry version from which an idempotency key can carry the digest of its whole request, and the
 /// request ID of an append applies to one incarnation of its stream.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
 pub const VERSION: u8 = 14;
 /// Starts a key that has the digest of its request. No HTTP header can contain it.
 const DIGEST_PREFIX: char = '\x02';
@@ -107,6 +110,9 @@ impl<V: Clone> Window<V> {
 /// publish or send of any kind with an idempotency key.
 ///
 /// The broker computes the digest, because an entry can hold only a part of its request.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
 pub fn payload_with_digest(key: &str, digest: u64, encode: impl FnOnce(String) -> Bytes) -> Bytes {
     frame::with_min_version(encode(format!("{DIGEST_PREFIX}{digest:0DIGEST_LEN$x}{key}")), VERSION)
 }

@@ -299,6 +299,9 @@ pub fn restamp(payload: Bytes, to: Millis) -> Bytes {
 }
 
 /// Raises the version of an entry, so that only replicas with the rules of `version` apply it.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
 #[must_use]
 pub fn with_min_version(payload: Bytes, version: u8) -> Bytes {
     let mut bytes = BytesMut::from(payload);

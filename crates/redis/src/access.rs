@@ -46,6 +46,9 @@ impl Access {
     }
 
     /// Makes the permission to read that of the role `observe`, which allows no script.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_passive_reads(self) -> Self {
         Self { reads_passively: true, ..self }

@@ -70,6 +70,9 @@ impl ArchiveMonitor {
     }
 
     /// Records the archiver's description of its failing jobs. An empty text means that none fails.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn record_failure(&self, failure: &str) {
         self.failure.record(failure);
     }

@@ -75,19 +75,25 @@ impl Caller {
     }
 
     /// Returns true if the caller has `role`, regardless of its prefixes. The role `observe` counts
-    /// as `read`, so an operation that does more than look also checks [`Self::may_act`].
+    /// as `read`, so Quartet's operations that do more than look also check `may_act`.
     #[must_use]
     pub fn has(&self, role: Role) -> bool {
         self.0.as_ref().is_none_or(|grant| grant.has(role))
     }
 
     /// Returns true if the caller may read only because it has the role `observe`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn reads_passively(&self) -> bool {
         self.0.as_ref().is_some_and(|grant| grant.reads_passively)
     }
 
     /// Returns true if the caller has the role `observe`, and no other one except `archive`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_observer(&self) -> bool {
         self.reads_passively() && !self.has(Role::Write) && !self.has(Role::Consume)
@@ -99,6 +105,9 @@ impl Caller {
     /// # Errors
     ///
     /// 403 for an [observer](Self::is_observer).
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn may_act(&self, action: &str) -> Result<(), Problem> {
         if !self.is_observer() {
             return Ok(());

@@ -68,6 +68,9 @@ impl AuthFailureLimit {
     /// # Errors
     ///
     /// 429 if the address, or the user at that address, has exhausted its limit.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn admit_user(&self, address: Option<IpAddr>, user: impl Hash) -> Result<(), Problem> {
         self.admit(address)?;
         let Some(network) = address.map(network) else { return Ok(()) };
@@ -79,6 +82,9 @@ impl AuthFailureLimit {
     /// # Errors
     ///
     /// 429 if the address, or the user at that address, has exhausted its limit.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn count_user(&self, address: Option<IpAddr>, user: impl Hash) -> Result<(), Problem> {
         // An exhausted address must not fill the tables of users, where keys would share buckets.
         self.admit(address)?;

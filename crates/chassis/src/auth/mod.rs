@@ -221,6 +221,9 @@ impl TokenVerifier {
     /// # Errors
     ///
     /// 429 after too many failures from the address `client`, or of `user` at that address.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn count_user_failure(&self, client: Option<IpAddr>, user: &str) -> Result<(), Problem> {
         self.0.failures.count_user(client, user)
     }

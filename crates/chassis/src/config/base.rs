@@ -267,6 +267,9 @@ pub struct MessagingSettings {
 
 impl MessagingSettings {
     /// Returns the relation between the delivery of a batch and the traces of its publishers.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub const fn batch_correlation(&self) -> Correlation {
         if self.includes_batches { self.correlation } else { Correlation::Link }

@@ -9,6 +9,8 @@
 //!
 //! An entity tag is a hash of the settings, so every node computes the same one and no store needs a
 //! version for it. It does not cover the statistics in a response, so a `GET` never returns 304.
+//!
+//! This module is internal to Quartet, so any release may change its items.
 
 mod openapi;
 mod options;

@@ -124,6 +124,9 @@ pub enum Change {
     },
     /// Ends the transaction together with its epoch, so that no delayed request can affect the next
     /// transaction (KIP-890). The reply is [`Reply::Initialized`] with the next epoch.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     EndEpoch {
         producer: Producer,
         marker: Marker,

@@ -61,6 +61,9 @@ impl QueueChange {
 
     /// Encodes the change as an entry of version 14. Instead of deleting a queue that has a destination
     /// for dead letters, that entry [retires](Catalog::former_name) it.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn retiring_payload(&self, stamp: Millis) -> Bytes {
         RETIRING_TAG.encode(stamp, self, &[])

@@ -15,6 +15,9 @@ pub(super) const TAG: u8 = 108;
 
 impl Catalog {
     /// Returns the name that a retired queue had before its deletion.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn former_name(&self, group: GroupId) -> Option<&Name> {
         self.retired_queues.get(&group)

@@ -89,6 +89,9 @@ impl Policy {
     }
 
     /// Returns the [delay](Self::delay_ms) that stands for a record's time in Kafka's active segment.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn segment_delay_ms(settings: &TopicSettings) -> u64 {
         // With the whole lag as the delay, each record would need a pass of its own.

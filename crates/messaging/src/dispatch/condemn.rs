@@ -54,6 +54,9 @@ impl Dispatcher {
     }
 
     /// Returns true if the leader has not started to move some dead letter.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_unclaimed_dead_letters(&self) -> bool {
         !self.unclaimed.is_empty()

@@ -224,6 +224,9 @@ impl Dispatcher {
     }
 
     /// Returns a message if it awaits dead-lettering.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn dead_letter(&self, id: u64) -> Option<PendingDeadLetter> {
         let reason = *self.doomed.get(&id)?;

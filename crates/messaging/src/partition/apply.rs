@@ -231,6 +231,9 @@ impl Partition {
 
     /// Returns true if a request with another [digest](crate::dedup::payload_with_digest) holds this
     /// idempotency key at `now`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_key_reused(&self, key: &str, request_digest: u64, now: Millis) -> bool {
         self.state.results.is_reused(key, request_digest, now)

@@ -20,6 +20,9 @@ const CHECK_INTERVAL_MS: u64 = 300_000;
 const MAX_SPANS: usize = 8_192;
 
 /// The settings that divide a partition into segments.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentPolicy {
     max_ms: u64,
@@ -74,12 +77,18 @@ impl Segment {
 
 impl Partition {
     /// Encodes the entry that sets the retention bound, or removes it. It has entry version 14.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn retention_bound_payload(stamp: Millis, bound: Option<u64>) -> Bytes {
         LogCommand::BoundRetention(bound).payload(stamp, &[])
     }
 
     /// Returns the offset that retention does not pass, if there is one.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn retention_bound(&self) -> Option<u64> {
         self.log.as_ref()?.retention_bound
@@ -94,6 +103,9 @@ impl Partition {
 
     /// Returns the end of the oldest segments that exceed the retention limits at `now`, or 0 if none
     /// does. It examines at most one further segment.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn expired_segments_end(&self, policy: SegmentPolicy, now: Millis) -> u64 {
         let limits = self.state.retention;

@@ -20,6 +20,9 @@ use crate::ids::Millis;
 const KEY_PREFIX: &str = "\0cycle ";
 
 /// A send of dead letters from a queue that the receiver's own dead letters can reach.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CyclicSend {
     blocked_in_source: u64,

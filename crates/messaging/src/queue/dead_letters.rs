@@ -104,6 +104,9 @@ impl Queue {
     }
 
     /// Returns up to `max` dead letters that no earlier call in this term has returned, oldest first.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn claim_dead_letters(&mut self, max: usize) -> Vec<u64> {
         self.dispatcher.claim_dead_letters(max)
     }

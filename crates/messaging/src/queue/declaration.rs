@@ -201,6 +201,9 @@ impl Declaration {
     }
 
     /// Returns true if a dead letter without a route waits for one, instead of being discarded.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn keeps_unroutable_dead_letters(&self) -> bool {
         self.text(DEAD_LETTER_STRATEGY) == Some("at-least-once")

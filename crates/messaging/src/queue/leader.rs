@@ -201,6 +201,9 @@ impl Queue {
     /// # Errors
     ///
     /// Fails if this node is not the leader.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn reserve_except(
         &mut self,
         now: Millis,

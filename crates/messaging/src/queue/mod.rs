@@ -4,7 +4,7 @@
 //! or delivery adds about 150. The messages, their delivery progress, the deduplication window and
 //! the counters are replicated. The [`Dispatcher`] is local to the leader.
 //!
-//! **Invariant:** only a [`CyclicSend`] can exceed the capacity, which is checked when a send is
+//! **Invariant:** only a `CyclicSend` can exceed the capacity, which is checked when a send is
 //! applied.
 //!
 //! **Invariant:** a send is stored or rejected as a whole.

@@ -18,6 +18,9 @@ use crate::ids::Millis;
 const TAG: EntryTag = EntryTag { tag: 109, version: OutboxCommand::VERSION };
 
 /// A queue command of entry version 14. The order of the variants is part of the log format.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum OutboxCommand {
@@ -30,6 +33,9 @@ pub enum OutboxCommand {
 }
 
 /// A message that enters the outbox. The order of the fields is part of the log format.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDeadLetter {
     id: u64,
@@ -107,6 +113,9 @@ impl Outbox {
 
 impl Queue {
     /// Returns up to `max` dead letters that are not in the outbox yet.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn unlogged_dead_letters(&self, max: usize) -> Vec<u64> {
         self.dispatcher.unlogged_dead_letters().take(max).collect()
@@ -118,6 +127,9 @@ impl Queue {
     /// # Errors
     ///
     /// Fails if this node is not the leader.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn outbox_addition(&self, ids: &[u64]) -> Result<Option<OutboxCommand>, NotLeading> {
         let epoch = self.epoch.ok_or(NotLeading)?;
         let mut added = Vec::new();
@@ -133,18 +145,27 @@ impl Queue {
     }
 
     /// Returns the number of blocked dead letters.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn blocked_dead_letters(&self) -> u64 {
         self.state.outbox.blocked.messages
     }
 
     /// Returns the groups that have stored a copy of a blocked dead letter.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn stored_copies(&self, id: u64) -> &[GroupId] {
         self.state.outbox.messages.get(&id).map_or(&[], |entry| &entry.copies)
     }
 
     /// Returns true if the queue is sealed, and holds only the messages of its outbox.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.is_sealed() && self.len() == self.state.outbox.len() as u64

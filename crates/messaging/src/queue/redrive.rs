@@ -72,6 +72,9 @@ impl Queue {
     }
 
     /// Iterates over the source of each dead letter in the queue.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn dead_letter_sources(&self) -> impl Iterator<Item = Source> + '_ {
         self.state.table.iter().filter_map(|(_, slot)| slot.source())
     }
@@ -150,6 +153,9 @@ impl Queue {
 
     /// Like [`Self::next_move`], but passes over the messages before `start`, and over the dead letters
     /// whose source `is_blocked`. Returns [`NextMove::Idle`] if `start` is behind the task's last message.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn next_move_from(
         &mut self,
         now: Millis,

@@ -20,6 +20,9 @@ impl SubscriptionLeader<'_> {
     /// # Errors
     ///
     /// Fails if this node is not the leader.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn park_next(&mut self, now: Millis, max: usize) -> Result<Pulled, NotLeading> {
         let free = MAX_PARKED.saturating_sub(self.subscription.local.parked.len());
         let pulled = self.pull(now, max.min(free), PerGroup::Many, None)?;
@@ -33,6 +36,9 @@ impl SubscriptionLeader<'_> {
 
     /// Counts a failed delivery of a parked message. The message returns to the dispatcher, and so do
     /// the later ones of its ordering key. Returns all of them.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn fail_parked(&mut self, id: u64, reason: String) -> Vec<u64> {
         let policy = self.subscription.config.policy;
         let local = &mut self.subscription.local;
@@ -54,6 +60,9 @@ impl SubscriptionLeader<'_> {
     }
 
     /// Makes all parked messages deliverable again.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn unpark_all(&mut self) {
         if !self.subscription.local.parked.is_empty() {
             self.subscription.rebuild();
@@ -61,6 +70,9 @@ impl SubscriptionLeader<'_> {
     }
 
     /// Returns true if a message exists and is not settled.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_pending(&self, id: u64) -> bool {
         self.subscription.is_pending(id, self.offsets)
@@ -68,6 +80,9 @@ impl SubscriptionLeader<'_> {
 
     /// Returns the command that settles messages at their latest deliveries, whether or not they are
     /// parked.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn settlement(&self, why: SettleReason, ids: &[u64]) -> Settle {
         let local = &self.subscription.local;

@@ -204,6 +204,9 @@ impl<M: StateMachine> Group<M> {
     ///
     /// As [`propose_leading`](Self::propose_leading). Also returns [`ProposeError::NotLeader`] if
     /// another entry follows `after`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub async fn propose_after(
         &self,
         term: Term,

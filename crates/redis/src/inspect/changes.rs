@@ -95,6 +95,9 @@ impl EntryChanges {
     }
 
     /// Applies the changes of one collection to its copy. [`Self::of_header`] consumes those changes.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn replay(&self, copy: &mut CollectionCopy) {
         let Some(changes) = self.collections.get(&copy.id()) else { return };
         for (subkey, value) in &changes.records {

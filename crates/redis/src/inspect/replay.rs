@@ -23,6 +23,9 @@ const RECORD_OVERHEAD_BYTES: usize = 240;
 ///
 /// The caller must [replay](super::EntryChanges::replay) every entry that changes the collection. A
 /// record can then be missing, but never outdated.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
 pub struct CollectionCopy {
     id: CollectionId,
     records: EntryStore,

@@ -17,6 +17,9 @@ pub(super) fn is_property(name: &str) -> bool {
 
 impl TopicSettings {
     /// Adds the properties of a topic that a Kafka client creates in `catalog`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn for_new_kafka_topic(mut self, catalog: &Catalog, name: &Name) -> Self {
         if catalog.brokers().values().any(|broker| broker.announced.version < VERSION) {
@@ -30,12 +33,18 @@ impl TopicSettings {
     }
 
     /// Returns true if retention and compaction wait for whole segments, as they do in Kafka.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_segments(&self) -> bool {
         self.values.contains_key(HAS_SEGMENTS)
     }
 
     /// Returns true if the topic starts at offset 0, although an earlier topic may have had its name.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn reuses_offsets(&self) -> bool {
         self.values.contains_key(REUSES_OFFSETS)
