@@ -13,9 +13,11 @@ rustdoc_json() {
         --manifest-path "$1/Cargo.toml" --target-dir "$2"
 }
 
-# is_internal SOURCE LIBRARY: the library is `erased`, or it is SERVICE_PART and in services/SERVICE/PART.
+# is_internal SOURCE LIBRARY: the library's docs say that it is internal, by the rule of scripts/qa/libraries.py.
+# The library SERVICE_PART is in services/SERVICE/PART.
 is_internal() {
-    [ "$2" = erased ] || { [ -f "$1/services/${2/_//}/Cargo.toml" ] && [[ $2 == *_* ]]; }
+    grep -qsE '^//! This crate is internal to (Quartet|the broker)' \
+        "$1/crates/${2//_/-}/src/lib.rs" "$1/services/${2/_//}/src/lib.rs"
 }
 
 check_semver() {

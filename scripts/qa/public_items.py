@@ -1,8 +1,7 @@
 """Checks that new public types can grow, and that deprecated aliases are hidden and in `compat.rs`.
 
 The lint `unreachable_pub` ensures that every `pub` item is public. A type whose name is a macro
-parameter is not checked. Neither are the internal crates in the subdirectories of a service, whose
-items any release may change.
+parameter is not checked. Neither are the internal crates, whose items any release may change.
 Usage, from `scripts`: python3 -m qa.public_items
 """
 
@@ -13,6 +12,8 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
+from qa import ROOT
+from qa.libraries import is_internal_crate, libraries
 from qa.module_imports import item_end, production_code, production_modules
 
 EXHAUSTIVE_TYPES = Path(__file__).with_name("exhaustive_types.toml")
@@ -57,17 +58,21 @@ def violations(sources: dict[str, str], allowed: list[str]) -> Iterator[str]:
         yield f"the new public type `{name}` cannot grow; use pub(crate), #[non_exhaustive] or a private field"
 
 
-def main() -> int:
-    workspace = Path(__file__).parents[2]
-    allowed = tomllib.loads(EXHAUSTIVE_TYPES.read_text())
-    status = 0
-    for source in sorted([*workspace.glob("crates/*/src"), *workspace.glob("services/*/src")]):
-        crate = source.parent.name
+def workspace_violations(workspace: Path, allowed: dict[str, str]) -> Iterator[str]:
+    for name, crate in libraries(workspace).items():
+        if is_internal_crate(crate):
+            continue
+        source = crate / "src"
         sources = {str(file.relative_to(source)): file.read_text() for file in production_modules(source).values()}
-        for text in violations(sources, allowed.get(crate, "").split()):
-            print(f"error: {crate}: {text}", file=sys.stderr)
-            status = 1
-    return status
+        for text in violations(sources, allowed.get(name, "").split()):
+            yield f"{name}: {text}"
+
+
+def main() -> int:
+    errors = list(workspace_violations(ROOT, tomllib.loads(EXHAUSTIVE_TYPES.read_text())))
+    for error in errors:
+        print(f"error: {error}", file=sys.stderr)
+    return 1 if errors else 0
 
 
 if __name__ == "__main__":
