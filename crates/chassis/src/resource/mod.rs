@@ -24,7 +24,7 @@ use crate::extract::Json;
 
 pub(crate) use openapi::EXTENSION;
 pub use openapi::describe;
-pub use options::WriteOptions;
+pub use options::{WriteCheck, WriteOptions};
 
 /// The entity tag of a resource's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

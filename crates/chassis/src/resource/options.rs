@@ -19,6 +19,18 @@ pub struct WriteOptions {
     if_none_match: Option<Tags>,
 }
 
+/// The result of [`WriteOptions::check_write`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "a write that is already applied must not be committed"]
+#[non_exhaustive]
+pub enum WriteCheck {
+    /// The preconditions hold, so the service commits the write.
+    Passed,
+    /// A precondition has failed, but the resource has the requested settings. The service responds with
+    /// the current resource and writes nothing.
+    AlreadyApplied,
+}
+
 /// The value of `If-Match` or `If-None-Match`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Tags {
@@ -87,8 +99,9 @@ impl WriteOptions {
     /// Like [`Self::check`], for a write that would give the resource the tag `planned`.
     ///
     /// Gateways and clients retry a write that has an `Idempotency-Key`, and its first attempt may have
-    /// changed the tag. Such a write therefore also passes if the resource already has the requested
-    /// settings (RFC 9110 §13.1.1).
+    /// changed the tag. Such a write is therefore [`WriteCheck::AlreadyApplied`] if the resource has the
+    /// requested settings (RFC 9110 §13.1.1). The request may also come from another client, so `planned`
+    /// must return `None` if the write would change something that the tag omits.
     ///
     /// # Errors
     /// 412 if a precondition does not hold.
@@ -96,13 +109,13 @@ impl WriteOptions {
         &self,
         current: Option<ETag>,
         planned: &dyn Fn() -> Option<ETag>,
-    ) -> Result<(), Problem> {
+    ) -> Result<WriteCheck, Problem> {
         let checked = self.check(current);
         if checked.is_ok() || !self.has_idempotency_key {
-            return checked;
+            return checked.map(|()| WriteCheck::Passed);
         }
         if current.is_some() && planned() == current {
-            return Ok(());
+            return Ok(WriteCheck::AlreadyApplied);
         }
         let detail = "the precondition does not hold, so this attempt changed nothing; another client \
             may have overwritten an earlier attempt; read the settings again";

@@ -1,10 +1,11 @@
-//! `PUT` of the document that `GET` returned.
+//! `PUT` of the document that `GET` returned, and the effect of a `PUT` on a webhook's secret.
 
-use reqwest::Method;
+use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
 use crate::server::{Broker, problem, read};
-use crate::webhook_receiver::{Action, Endpoint};
+use crate::webhook_receiver::{Action, Endpoint, OK};
+use crate::webhooks::SUBSCRIPTION;
 
 /// Changes the setting at `pointer` with a `GET` and a `PUT`, and checks that no other one changed.
 async fn edit(broker: &Broker, path: &str, pointer: &str, value: Value) {
@@ -60,5 +61,69 @@ async fn edited_webhook_keeps_secret_and_pause() {
     assert!(broker.get(PATH).await["push_paused"].is_object());
     broker.post(&format!("{PATH}/test"), json!({})).await;
     assert!(endpoint.calls(2).await.last().unwrap().is_signed(secret.as_str().unwrap()));
+    broker.stop().await;
+}
+
+async fn create_only(broker: &Broker, key: &str, push: &Value) -> Response {
+    let request = broker.request(Method::PUT, SUBSCRIPTION).json(&json!({ "push": push }));
+    request.header("if-none-match", "*").header("idempotency-key", key).send().await.unwrap()
+}
+
+async fn signs_with(broker: &Broker, endpoint: &Endpoint, secret: &str) -> bool {
+    let count = endpoint.count() + 1;
+    broker.post(&format!("{SUBSCRIPTION}/test"), json!({})).await;
+    endpoint.calls(count).await.last().unwrap().is_signed(secret)
+}
+
+#[tokio::test]
+async fn failed_precondition_keeps_webhook_secret() {
+    const FIRST: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+    const OTHER: &str = "whsec_AAAA9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+    let broker = Broker::start().await;
+    let endpoint = Endpoint::start(&[], OK).await;
+    broker.put("/v1/topics/t", json!({})).await;
+    let first = json!({ "url": endpoint.url, "secret": FIRST });
+    assert_eq!(create_only(&broker, "a", &first).await.status(), 201);
+    assert_eq!(create_only(&broker, "a", &first).await.status(), 200);
+
+    let other = json!({ "url": endpoint.url, "secret": OTHER });
+    problem(create_only(&broker, "b", &other).await, 412).await;
+    let without_secret =
+        read(create_only(&broker, "c", &json!({ "url": endpoint.url })).await).await;
+    assert!(without_secret["config"]["push"]["secret"].is_null(), "{without_secret}");
+    assert!(signs_with(&broker, &endpoint, FIRST).await);
+
+    let rotated = broker.post(&format!("{SUBSCRIPTION}/rotate-secret"), json!({})).await;
+    problem(create_only(&broker, "a", &first).await, 412).await;
+    assert!(signs_with(&broker, &endpoint, rotated["secret"].as_str().unwrap()).await);
+    broker.stop().await;
+}
+
+/// The deletion makes the read fail that follows the commit.
+#[tokio::test(flavor = "multi_thread")]
+async fn generated_secret_is_revealed_although_subscription_cannot_be_read() {
+    let broker = Broker::start().await;
+    let endpoint = Endpoint::start(&[], OK).await;
+    broker.put("/v1/topics/t", json!({ "partitions": 8 })).await;
+    let push = json!({ "url": endpoint.url });
+    let create = async {
+        let mut created = 0;
+        while created < 30 {
+            let response = create_only(&broker, "a", &push).await;
+            let is_created = response.status() == 201;
+            let view = read(response).await;
+            assert_eq!(view["config"]["push"]["secret"].is_string(), is_created, "{view}");
+            created += u32::from(is_created);
+        }
+    };
+    let delete = async {
+        loop {
+            broker.request(Method::DELETE, SUBSCRIPTION).send().await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = create => {}
+        () = delete => {}
+    }
     broker.stop().await;
 }

@@ -5,7 +5,7 @@ use api::coordinator::Registered;
 use api::coordinator::latest::{CheckRequest, RegisterRequest};
 use api::problem::Code;
 use chassis::problem::Problem;
-use chassis::resource::{ETag, Representation, WriteOptions};
+use chassis::resource::{ETag, Representation, WriteCheck, WriteOptions};
 
 use super::params::invalid;
 use super::{App, wire};
@@ -25,8 +25,8 @@ pub(super) async fn replace(
     new: &RegisterRequest,
 ) -> Result<store::Registered, Problem> {
     for _ in 0..MAX_ATTEMPTS {
-        let record = read_checked(app, name, options, &|_| Some(tag(new))).await?;
-        if options.is_dry_run() {
+        let (record, check) = read_checked(app, name, options, &|_| Some(tag(new))).await?;
+        if options.is_dry_run() || check == WriteCheck::AlreadyApplied {
             registry::authorize_spelling(app.coordinator(), &name.service).await?;
             return Ok(unchanged(record.as_ref()));
         }
@@ -52,12 +52,12 @@ pub(super) async fn update(
         Some(tag(&new))
     };
     for _ in 0..MAX_ATTEMPTS {
-        let record = read_checked(app, &name, options, &planned).await?;
+        let (record, check) = read_checked(app, &name, options, &planned).await?;
         let record = record.ok_or_else(|| name.not_found())?;
         let current = registry::instance(&record).ok_or_else(|| name.not_found())?;
         let mut new = edit(registry::request_of(current.clone()))?;
         validate(app, &mut new)?;
-        let entry = if options.is_dry_run() {
+        let entry = if options.is_dry_run() || check == WriteCheck::AlreadyApplied {
             Some(unchanged(Some(&record)))
         } else {
             registry::try_update(app.coordinator(), &record, &current, &new).await?
@@ -76,7 +76,8 @@ pub(super) async fn deregister(
     options: &WriteOptions,
 ) -> Result<Revision, Problem> {
     for _ in 0..MAX_ATTEMPTS {
-        let record = read_checked(app, name, options, &|_| None).await?;
+        // Without a planned tag, the check either passes or fails.
+        let (record, _passed) = read_checked(app, name, options, &|_| None).await?;
         let record = record.ok_or_else(|| name.not_found())?;
         if options.is_dry_run() {
             return Ok(record.mod_revision);
@@ -88,14 +89,14 @@ pub(super) async fn deregister(
     Err(contended(name))
 }
 
-/// Authorizes a write, and returns the instance's key if the preconditions hold. `planned` returns the
-/// tag that the write would give an existing registration.
+/// Authorizes a write, and returns the instance's key with the result of the preconditions. `planned`
+/// returns the tag that the write would give an existing registration.
 async fn read_checked(
     app: &App,
     name: &InstanceName,
     options: &WriteOptions,
     planned: &(dyn Fn(&RegisterRequest) -> Option<ETag> + Sync),
-) -> Result<Option<Record>, Problem> {
+) -> Result<(Option<Record>, WriteCheck), Problem> {
     let key = name.key();
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_write(&store, &KeyRange::One(key.clone()))?;
@@ -104,11 +105,14 @@ async fn read_checked(
     if current.is_none() && !options.may_create() {
         return Err(name.not_found().into());
     }
-    options.check_write(current.as_ref().map(tag), &|| current.as_ref().and_then(planned))?;
-    Ok(record)
+    // A lease may belong to another process with the same settings, so it rules out a retry.
+    let has_lease = record.as_ref().is_some_and(|record| record.lease != LeaseId::NONE);
+    let planned_tag = || if has_lease { None } else { current.as_ref().and_then(planned) };
+    let check = options.check_write(current.as_ref().map(tag), &planned_tag)?;
+    Ok((record, check))
 }
 
-/// The result of a dry run: the current revision, which is 0 for a new instance, and the current lease.
+/// The result of a request that writes nothing: the current lease and revision, which is 0 for a new instance.
 fn unchanged(record: Option<&Record>) -> store::Registered {
     store::Registered {
         revision: record.map_or(Revision(0), |record| record.mod_revision),

@@ -1,4 +1,4 @@
-//! `PATCH` on service instances and members.
+//! `PATCH` on service instances and members, and conditional writes of instances.
 
 use std::time::Duration;
 
@@ -43,6 +43,34 @@ async fn patch_changes_only_given_fields_and_does_not_renew_lease() {
     server.clock.advance(Duration::from_secs(5));
     server.until(PATH, |response| response.status == 404).await;
     patch(&server, json!({ "port": 82 })).await.assert_problem(404, "service-not-found");
+}
+
+async fn create_only(server: &Server, key: &str, body: &Value) -> Response {
+    let request = server.request("PUT", PATH).body(body.to_string());
+    server.send(request.header("if-none-match", "*").header("idempotency-key", key)).await
+}
+
+#[tokio::test]
+async fn failed_precondition_neither_replaces_nor_returns_lease() {
+    let server = Server::start().await;
+    let request = json!({ "address": "h", "port": 80, "check": { "ttl_seconds": 10 } });
+    let lease = create_only(&server, "a", &request).await.json()["lease"].clone();
+    assert!(!lease.is_null());
+    let before = server.get(PATH).await.json();
+    create_only(&server, "b", &request).await.assert_problem(412, "precondition-failed");
+    assert_eq!(server.get(PATH).await.json(), before);
+    assert_eq!(server.put(&format!("{PATH}/heartbeat"), "").await.json()["lease"], lease);
+}
+
+#[tokio::test]
+async fn failed_precondition_returns_same_instance_without_writing_it() {
+    let server = Server::start().await;
+    let request = json!({ "address": "h", "port": 80 });
+    let first = create_only(&server, "a", &request).await.json();
+    let retry = create_only(&server, "a", &request).await;
+    assert_eq!(retry.status, 200);
+    assert_eq!(retry.json(), first);
+    assert_eq!(server.get(PATH).await.json()["revision"], first["revision"]);
 }
 
 #[tokio::test]

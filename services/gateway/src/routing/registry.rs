@@ -17,7 +17,7 @@ use api::problem::Code;
 use api::unknown_fields::{UnknownField, WithUnknownFields};
 use chassis::extract::{MergePatch, decode_json};
 use chassis::problem::Problem;
-use chassis::resource::{ETag, WriteOptions};
+use chassis::resource::{ETag, WriteCheck, WriteOptions};
 use client::Outcome;
 use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, TxnOp, TxnRequest};
 use http::StatusCode;
@@ -329,10 +329,16 @@ impl<T: Document> Registry<T> {
             let stored = etcd.get(key.as_bytes()).await.map_err(not_applied)?;
             if stored.is_some() || options.may_create() {
                 let current = stored.as_ref().map(|stored| stored_tag::<T>(&stored.value));
-                options.check_write(current, &|| {
+                let check = options.check_write(current, &|| {
                     let (document, _json) = update.apply(&stored.as_ref()?.value).ok()?;
                     Some(ETag::of(&document))
                 })?;
+                if let (WriteCheck::AlreadyApplied, Some(stored)) = (check, &stored) {
+                    // The result of the update is equal to the stored document.
+                    let (document, _json) = update.apply(&stored.value)?;
+                    self.wait_until_visible(stored.mod_revision).await;
+                    return Ok(Some((PutOutcome::Replaced, document)));
+                }
             }
             let (outcome, (document, json)) = match (&stored, update.initial) {
                 (Some(stored), _) => (PutOutcome::Replaced, update.apply(&stored.value)?),

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::{MergePatch, Replacement};
 use chassis::problem::Problem;
-use chassis::resource::{ETag, Representation, WriteOptions};
+use chassis::resource::{ETag, Representation, WriteCheck, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get};
 use http::request::Parts;
 
@@ -161,7 +161,10 @@ async fn store_on_primary(
                 .apply(&Override { mib_per_second: current })
                 .map(|patched| patched.mib_per_second),
         };
-        options.check_write(Some(ETag::of(&current)), &|| new.as_ref().ok().map(ETag::of))?;
+        let planned = || new.as_ref().ok().map(ETag::of);
+        if options.check_write(Some(ETag::of(&current)), &planned)? == WriteCheck::AlreadyApplied {
+            return Ok(current);
+        }
         let new = new?;
         new.map_or(Ok(()), check_range)?;
         if options.is_dry_run() {

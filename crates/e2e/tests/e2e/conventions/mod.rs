@@ -192,14 +192,18 @@ impl Subject<'_> {
     /// Retries conditional writes that have an `Idempotency-Key`. Leaves the value number 3.
     async fn check_retries(&self) {
         let Resource { path, change, .. } = self.resource;
-        let mut tag = self.expect_value(3).await.tag;
+        let Reply { mut tag, body: stored, .. } = self.expect_value(3).await;
+        // A lease may belong to another client.
+        let repeated = if stored["lease"].is_null() { 200 } else { 412 };
         for (method, n, body) in [(Method::PUT, 2, self.settings(2)), (Method::PATCH, 3, change(3))]
         {
             let headers = [("if-match", tag.as_str()), ("idempotency-key", method.as_str())];
             let first = send(self.nodes[0], &method, path, headers, &body).await;
             let retry = send(self.nodes[0], &method, path, headers, &body).await;
-            assert_eq!((first.status, retry.status), (200, 200), "{method} {path}: {retry:?}");
-            assert_eq!(retry.tag, first.tag, "{method} {path}");
+            assert_eq!((first.status, retry.status), (200, repeated), "{method} {path}: {retry:?}");
+            if repeated == 200 {
+                assert_eq!(retry.tag, first.tag, "{method} {path}");
+            }
             // Without a key, the request may be that of another client.
             self.expect(412, method.clone(), "", Some(headers[0]), &body).await;
             let other = send(self.nodes[0], &Method::PUT, path, headers, &self.settings(1)).await;
@@ -207,7 +211,7 @@ impl Subject<'_> {
             tag = self.expect_value(n).await.tag;
         }
         let headers = [("if-none-match", "*"), ("idempotency-key", "create")];
-        for (n, status) in [(3, 200), (1, 412)] {
+        for (n, status) in [(3, repeated), (1, 412)] {
             let reply = send(self.nodes[0], &Method::PUT, path, headers, &self.settings(n)).await;
             assert_eq!(reply.status, status, "{path}: {reply:?}");
         }
@@ -353,6 +357,23 @@ async fn put_succeeds_although_resource_is_deleted_concurrently() {
             () = delete => {}
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn route_that_is_already_applied_is_not_stored_again() {
+    let coordinator = Node::start("coordinator").await;
+    let settings = format!("[coordinator]\nendpoints = [{:?}]\n", coordinator.url(""));
+    let gateway = Node::start_gateway("gateway-1", &settings).await;
+    let route = json!({ "match": { "path_prefix": "/shop" }, "service": "shop" });
+    let headers = [("if-none-match", "*"), ("idempotency-key", "create")];
+    let mut revisions = Vec::new();
+    for status in [201, 200] {
+        let reply = send(&gateway, &Method::PUT, "/v1/routes/shop", headers, &route).await;
+        assert_eq!(reply.status, status, "{reply:?}");
+        let stored = ok(coordinator.get("/v1/kv/quartet/routes/shop")).await;
+        revisions.push(stored.headers()["etag"].clone());
+    }
+    assert_eq!(revisions[0], revisions[1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

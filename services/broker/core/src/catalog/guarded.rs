@@ -12,6 +12,7 @@ use chassis::problem::Problem;
 use consensus::Index;
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand, QueueChange};
 use messaging::frame;
+use messaging::ids::Name;
 use raft_node::{Leadership, ProposeError};
 use serde::{Deserialize, Serialize};
 
@@ -161,5 +162,19 @@ impl CatalogAdmin {
         self.wait_for_directory(revision, partitions).await?;
         let Some(command) = command else { return Ok(()) };
         self.configure_groups(command, revision).await.map_err(incomplete)
+    }
+
+    /// Waits until the directory and the partitions of a topic have this broker's catalog.
+    pub(crate) async fn settle_topic(&self, name: &Name) -> Result<(), AdminError> {
+        let revision = self.node.local_catalog().await?.revision();
+        self.wait_for_directory(revision, 0).await?;
+        self.configure_topic(name, revision).await.map_err(incomplete)
+    }
+
+    /// Waits until the directory and a queue have this broker's catalog.
+    pub(crate) async fn settle_queue(&self, name: &Name) -> Result<(), AdminError> {
+        let revision = self.node.local_catalog().await?.revision();
+        self.wait_for_directory(revision, 0).await?;
+        self.configure_queue(name, revision).await.map_err(incomplete)
     }
 }

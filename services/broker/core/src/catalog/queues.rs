@@ -11,7 +11,7 @@ use messaging::frame::{self, Records};
 use messaging::ids::{Millis, Name};
 use messaging::queue::QueueOptions;
 
-use super::{CatalogAdmin, check_name, check_queue_type, incomplete};
+use super::{CatalogAdmin, check_name, check_queue_type};
 use crate::error::{AdminError, Rejection};
 use crate::features::Feature;
 
@@ -72,9 +72,7 @@ impl CatalogAdmin {
             let _permit = self.permits.try_acquire().map_err(|_| AdminError::Overloaded)?;
             let payload = definition.payload(catalog, self.node.now_ms())?;
             let changed = self.node.catalog.propose(payload).await?.reply?;
-            let revision = self.node.local_catalog().await?.revision();
-            self.wait_for_directory(revision, 0).await?;
-            self.configure_queue(&definition.name, revision).await.map_err(incomplete)?;
+            self.settle_queue(&definition.name).await?;
             Ok(changed)
         })
     }

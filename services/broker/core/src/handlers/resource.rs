@@ -3,7 +3,7 @@
 
 use api::problem::Code;
 use chassis::problem::Problem;
-use chassis::resource::{Representation, WriteOptions};
+use chassis::resource::{ETag, Representation, WriteCheck, WriteOptions};
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use messaging::catalog::{Catalog, CatalogRejection, Changed, TopicDefinition};
@@ -26,6 +26,20 @@ pub type Edit<'a> = dyn Fn(&Catalog) -> Result<Change, Problem> + Sync + 'a;
 pub trait Resource: Sync {
     /// Returns the resource as `catalog` has it, with empty statistics, or else a 404.
     fn describe(&self, broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem>;
+
+    /// Like [`Self::describe`], with the fields that only the response to a committed write has.
+    fn describe_committed(
+        &self,
+        broker: &Broker,
+        catalog: &Catalog,
+    ) -> Result<Representation, Problem> {
+        self.describe(broker, catalog)
+    }
+
+    /// Returns true if the two catalogs differ in a setting of the resource that its tag omits.
+    fn differs_beyond_tag(&self, _current: &Catalog, _planned: &Catalog) -> bool {
+        false
+    }
 
     /// Returns the resource with its statistics, after a write through this broker.
     fn read<'a>(&'a self, broker: &'a Broker) -> Outcome<'a> {
@@ -85,7 +99,7 @@ pub fn update<'a>(
     Box::pin(async move {
         let Executed { status, before } = execute(broker, options, resource, edit).await?;
         let representation = if options.is_dry_run() {
-            plan(broker, resource, &before, edit)?
+            resource.describe(broker, &edited(broker, &before, edit)?)?
         } else {
             read_committed(broker, resource, &before, edit).await?
         };
@@ -104,29 +118,44 @@ pub fn read_committed<'a>(
     edit: &'a Edit<'a>,
 ) -> Outcome<'a> {
     Box::pin(async move {
-        let read = resource.read(broker).await;
-        if let Ok(response) = read.or_else(|_| plan(broker, resource, before, edit)) {
+        if let Ok(response) = resource.read(broker).await {
             return Ok(response);
         }
-        // `before` may be older than a resource that the write refers to.
         let after = broker.node.local_catalog().await.ok();
-        after.and_then(|after| plan(broker, resource, &after, edit).ok()).ok_or_else(|| {
+        // While the resource exists, only `after` is sure to have the values that the write has kept.
+        let with_resource = after.as_ref().filter(|after| resource.describe(broker, after).is_ok());
+        // `before` may be older than a resource that the write refers to.
+        let catalogs = [with_resource, Some(before), after.as_ref()];
+        let describe = |catalog: &Catalog| {
+            resource.describe_committed(broker, &edited(broker, catalog, edit).ok()?).ok()
+        };
+        catalogs.into_iter().flatten().find_map(describe).ok_or_else(|| {
             let detail = "the change was stored, but its result cannot be read; read the settings";
             Problem::new(Code::Indeterminate, detail)
         })
     })
 }
 
-/// Returns the resource as `edit` would leave it in `catalog`.
-fn plan(
+/// Returns the tag that `edit` would give the resource, or `None` if it would fail or change a setting that
+/// the tag omits.
+fn planned_tag(
     broker: &Broker,
     resource: &dyn Resource,
     catalog: &Catalog,
     edit: &Edit<'_>,
-) -> Result<Representation, Problem> {
+) -> Option<ETag> {
+    let planned = edited(broker, catalog, edit).ok()?;
+    if resource.differs_beyond_tag(catalog, &planned) {
+        return None;
+    }
+    Some(resource.describe(broker, &planned).ok()?.tag())
+}
+
+/// Applies `edit` to a private copy of `catalog`.
+fn edited(broker: &Broker, catalog: &Catalog, edit: &Edit<'_>) -> Result<Catalog, Problem> {
     let mut planned = catalog.clone();
     edit(catalog)?.try_on(broker, &mut planned)?;
-    resource.describe(broker, &planned)
+    Ok(planned)
 }
 
 /// Deletes a resource. Without a precondition, the result for a missing one may be [`Changed::Unchanged`].
@@ -157,7 +186,7 @@ pub const fn put_status(changed: Changed) -> StatusCode {
     }
 }
 
-/// Checks the preconditions, and commits the change unless the request is a dry run.
+/// Checks the preconditions, and commits the change unless it is a dry run or already applied.
 async fn execute(
     broker: &Broker,
     options: &WriteOptions,
@@ -171,13 +200,18 @@ async fn execute(
             Err(_missing) if options.may_create() => None,
             Err(missing) => return Err(missing),
         };
-        let planned = || plan(broker, resource, &read.catalog, edit).ok();
-        options.check_write(current, &|| planned().as_ref().map(Representation::tag))?;
+        let planned = || planned_tag(broker, resource, &read.catalog, edit);
+        let check = options.check_write(current, &planned)?;
         let status = if current.is_some() { StatusCode::OK } else { StatusCode::CREATED };
         if options.is_dry_run() {
             return Ok(Executed { status, before: read.catalog });
         }
         let change = edit(&read.catalog)?;
+        if check == WriteCheck::AlreadyApplied {
+            // The first attempt may not be in effect everywhere yet.
+            change.settle(broker, &read.catalog).await?;
+            return Ok(Executed { status, before: read.catalog });
+        }
         if change.try_commit(broker, &read).await? {
             return Ok(Executed { status, before: read.catalog });
         }
@@ -200,6 +234,20 @@ impl Change {
             }
         }
         Ok(())
+    }
+
+    /// Waits until the stored settings of the resource are in effect. Does not commit the change.
+    async fn settle(&self, broker: &Broker, catalog: &Catalog) -> Result<(), AdminError> {
+        match self {
+            Self::Topic(topic) => broker.catalog.settle_topic(&topic.name).await,
+            Self::Queue(queue) => broker.catalog.settle_queue(&queue.name).await,
+            Self::Commands(commands) => {
+                for command in commands {
+                    command.settle(broker, catalog).await?;
+                }
+                Ok(())
+            }
+        }
     }
 
     /// Returns false if a concurrent write came first, and nothing was changed.

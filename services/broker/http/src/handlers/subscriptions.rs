@@ -24,7 +24,7 @@ use chassis::resource::{Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
 use futures_util::FutureExt as _;
 use http::StatusCode;
-use messaging::catalog::{Catalog, CatalogCommand, NewPush, Secret, SubscriptionEntry};
+use messaging::catalog::{Catalog, CatalogCommand, NewPush, Push, Secret, SubscriptionEntry};
 use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 use mutex::Mutex;
@@ -256,11 +256,6 @@ impl NewSettings {
         self.push.is_some()
     }
 
-    /// The random secret that the catalog stores if the webhook has none yet.
-    fn generated_secret(&self) -> Option<Secret> {
-        self.push.as_ref().filter(|push| push.is_drawn).map(|push| push.secret.clone())
-    }
-
     pub(super) fn into_command(self, topic: Name, name: Name) -> CatalogCommand {
         let Self { config, push, start } = self;
         CatalogCommand::PutSubscription { topic, name, config, start, push }
@@ -270,7 +265,7 @@ impl NewSettings {
 pub(super) struct SubscriptionResource<'a> {
     topic: &'a Name,
     name: &'a Name,
-    /// The secret that the latest command has generated. The response reveals it if the catalog stored it.
+    /// The secret that the request has generated. The response reveals it if the catalog stored it.
     generated: Mutex<Option<Secret>>,
 }
 
@@ -279,42 +274,78 @@ impl<'a> SubscriptionResource<'a> {
         Self { topic, name, generated: Mutex::new(None) }
     }
 
-    /// Returns the command that stores `new`.
-    pub(super) fn command(&self, new: NewSettings) -> CatalogCommand {
-        *self.generated.lock() = new.generated_secret();
+    /// Returns the command that stores `new`. All commands of a request have the same generated secret.
+    pub(super) fn command(&self, mut new: NewSettings) -> CatalogCommand {
+        if let Some(push) = new.push.as_mut().filter(|push| push.is_drawn) {
+            push.secret = self.generated.lock().get_or_insert_with(|| push.secret.clone()).clone();
+        }
         new.into_command(self.topic.clone(), self.name.clone())
+    }
+
+    fn entry<'c>(&self, catalog: &'c Catalog) -> Result<&'c SubscriptionEntry, Problem> {
+        let Self { topic, name, .. } = *self;
+        let entry = catalog.topics().get(topic).ok_or_else(|| NotFound::Topic(topic.clone()))?;
+        let missing = || NotFound::Subscription { topic: topic.clone(), name: name.clone() };
+        Ok(entry.subscriptions.get(name).ok_or_else(missing)?)
+    }
+
+    fn secret<'c>(&self, catalog: &'c Catalog) -> Option<&'c Secret> {
+        Some(&self.entry(catalog).ok()?.push.as_ref()?.secret)
+    }
+
+    fn response_without_stats(
+        &self,
+        broker: &Broker,
+        catalog: &Catalog,
+    ) -> Result<SubscriptionResponse, Problem> {
+        Ok(SubscriptionResponse {
+            view: without_stats(broker, self.topic, self.name, self.entry(catalog)?),
+            forward: ForwardSettings::stored(catalog, self.topic, self.name),
+        })
+    }
+
+    /// Encodes `response`, with the generated secret if the webhook `stored` has it.
+    fn revealing(
+        &self,
+        mut response: SubscriptionResponse,
+        stored: Option<&Push>,
+    ) -> Representation {
+        // The tag does not cover the secret, which no later response has.
+        let tag = response.tag();
+        if let Some(secret) = &*self.generated.lock() {
+            webhooks::reveal_secret(&mut response.view, stored, secret);
+        }
+        Representation::new(response, tag)
     }
 }
 
 impl Resource for SubscriptionResource<'_> {
     fn describe(&self, broker: &Broker, catalog: &Catalog) -> Result<Representation, Problem> {
-        let Self { topic, name, .. } = *self;
-        let entry = catalog.topics().get(topic).ok_or_else(|| NotFound::Topic(topic.clone()))?;
-        let missing = || NotFound::Subscription { topic: topic.clone(), name: name.clone() };
-        let entry = entry.subscriptions.get(name).ok_or_else(missing)?;
-        let response = SubscriptionResponse {
-            view: without_stats(broker, topic, name, entry),
-            forward: ForwardSettings::stored(catalog, topic, name),
-        };
+        let response = self.response_without_stats(broker, catalog)?;
         let tag = response.tag();
         Ok(Representation::new(response, tag))
+    }
+
+    fn describe_committed(
+        &self,
+        broker: &Broker,
+        catalog: &Catalog,
+    ) -> Result<Representation, Problem> {
+        let response = self.response_without_stats(broker, catalog)?;
+        Ok(self.revealing(response, self.entry(catalog)?.push.as_ref()))
+    }
+
+    fn differs_beyond_tag(&self, current: &Catalog, planned: &Catalog) -> bool {
+        self.secret(current) != self.secret(planned)
     }
 
     fn read<'a>(&'a self, broker: &'a Broker) -> Outcome<'a> {
         Box::pin(async move {
             let topic = broker.node.directory().topic(self.topic)?;
             let view = describe(broker, &topic, self.name).await?;
-            let mut response = SubscriptionResponse::new(broker, view);
-            // The tag does not cover the secret, which no later response has.
-            let tag = response.tag();
-            if let Some(secret) = &*self.generated.lock() {
-                webhooks::reveal_secret(
-                    &mut response.view,
-                    &*topic.subscription(self.name)?,
-                    secret,
-                );
-            }
-            Ok(Representation::new(response, tag))
+            let subscription = topic.subscription(self.name)?;
+            let response = SubscriptionResponse::new(broker, view);
+            Ok(self.revealing(response, subscription.entry.push.as_ref()))
         })
     }
 }

@@ -242,10 +242,10 @@ pub(super) fn failure_view(broker: &Broker, failing: FailureStreak) -> PushFaili
 /// Adds a generated secret to the response of the request that created it.
 pub(super) fn reveal_secret(
     view: &mut SubscriptionView,
-    subscription: &SubscriptionHandle,
+    stored: Option<&Push>,
     generated: &Secret,
 ) {
-    let is_new = subscription.entry.push.as_ref().is_some_and(|push| push.secret == *generated);
+    let is_new = stored.is_some_and(|push| push.secret == *generated);
     if is_new && let Some(push) = &mut view.config.push {
         push.secret = Some(sign::encode(&generated.0));
     }
