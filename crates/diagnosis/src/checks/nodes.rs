@@ -138,7 +138,8 @@ fn remedy(check: &str) -> &'static str {
         }
         "routes_file" => "Correct the file; the gateway's log has the error. It reloads by itself.",
         "slow_subscribers" => {
-            "Share its work in a queue group, raise live.max_pending_bytes, or let it read a topic. \
+            "The broker's log has the name and address of a NATS subscriber. Share the subscriber's \
+             work in a queue group, raise live.max_pending_bytes, or let it read a topic. \
              This warning ends 5 minutes after the last disconnect."
         }
         "quorum" => {

@@ -1,5 +1,7 @@
 //! The findings of `quartet doctor` about lost messages. Each names its object and a remedy, and ends.
 
+use std::net::SocketAddr;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use archive::{BASE_ROUTE, BaseRequest, CHANGES_ROUTE, ChangesRequest, Frame};
 use diagnosis::{Access, Fetcher, Finding, GatewayState, Survey, Target};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
-use testkit::{TIMEOUT, eventually};
+use testkit::{Process, TIMEOUT, eventually, free_ports};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
@@ -91,6 +93,18 @@ async fn overrun_subscriber(broker: &Broker) {
     panic!("the broker buffers without a limit");
 }
 
+/// Subscribes to `a` as the client `prices`.
+async fn nats_subscriber(address: SocketAddr) -> TcpStream {
+    let mut socket = BufReader::new(TcpStream::connect(address).await.unwrap());
+    socket.write_all(b"CONNECT {\"name\":\"prices\"}\r\nSUB a 1\r\nPING\r\n").await.unwrap();
+    let mut line = String::new();
+    while line != "PONG\r\n" {
+        line.clear();
+        assert_ne!(socket.read_line(&mut line).await.unwrap(), 0);
+    }
+    socket.into_inner()
+}
+
 async fn fail_delivery(broker: &Broker, path: &str, receive: &str) {
     let received = broker.receive(&format!("{path}/{receive}"), 1, 0.0).await;
     broker.settle(&format!("{path}/nack"), &received, json!({})).await;
@@ -105,23 +119,51 @@ async fn slow_nats_and_rest_subscribers_have_warning_that_ends() {
     });
     let broker = Broker::start_with_settings(&settings).await;
     let address = broker.context().listeners().addresses("nats.listen")[0];
-    let mut socket = BufReader::new(TcpStream::connect(address).await.unwrap());
-    socket.write_all(b"CONNECT {\"name\":\"prices\"}\r\nSUB a 1\r\nPING\r\n").await.unwrap();
-    let mut line = String::new();
-    while line != "PONG\r\n" {
-        line.clear();
-        assert_ne!(socket.read_line(&mut line).await.unwrap(), 0);
-    }
+    let _subscriber = nats_subscriber(address).await;
     expect_no_finding(&broker).await;
     overrun_subscriber(&broker).await;
-    let problem = "disconnected NATS subscriber `prices` 1 time: it read too slowly";
-    expect_warning(&broker, problem, "queue group").await;
+    let problem = "disconnected a NATS subscriber 1 time: it read too slowly";
+    expect_warning(&broker, problem, "broker's log").await;
+    let report = broker.request(Method::GET, "/readyz?verbose").send().await.unwrap();
+    let report = report.text().await.unwrap();
+    assert!(report.contains(problem) && !report.contains("prices"), "{report}");
 
     let stream = SseStream::open(broker.request(Method::GET, "/v1/live/subscribe/a")).await;
     overrun_subscriber(&broker).await;
     expect_warning(&broker, "disconnected a REST subscriber 1 time", "queue group").await;
     drop(stream);
     expect_warning_ends(broker).await;
+}
+
+#[tokio::test]
+async fn log_has_name_and_address_of_slow_nats_subscriber() {
+    let dir = tempfile::tempdir().unwrap();
+    let [http, peer, nats] = free_ports().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let settings = format!(
+        "listen = '{http}'\npeer_listen = '{peer}'\ndata_dir = '{}'\n\
+         live.max_pending_bytes = 4194304\nnats.listen = ['{nats}']\n",
+        dir.path().join("data").display()
+    );
+    let config = dir.path().join("broker.toml");
+    std::fs::write(&config, settings).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quartet-broker"));
+    command.arg("--config").arg(config).env_remove("OTEL_EXPORTER_OTLP_ENDPOINT");
+    let mut broker = Process::spawn("broker", &mut command, dir.path().join("log")).unwrap();
+    broker.wait_ready(http, "/readyz").await;
+
+    let subscriber = nats_subscriber(nats).await;
+    let mut publisher = TcpStream::connect(nats).await.unwrap();
+    let publish = format!("PUB a 500000\r\n{}\r\n", "x".repeat(500_000));
+    for _ in 0..60 {
+        publisher.write_all(publish.as_bytes()).await.unwrap();
+    }
+    let logged = async |broker: &Process| {
+        let log = broker.log();
+        log.lines().find(|line| line.contains("slow NATS subscriber")).map(str::to_owned)
+    };
+    let line = broker.wait_until("logs the disconnect", logged).await;
+    let address = subscriber.local_addr().unwrap().to_string();
+    assert!(line.contains("prices") && line.contains(&address), "{line}");
 }
 
 #[tokio::test]

@@ -192,15 +192,13 @@ impl Connection {
         Reply::none()
     }
 
-    /// Omits the address and the subjects, because reading the notice needs no token.
+    /// Only the log identifies the client, because reading the notice needs no token.
     fn count_slow_subscriber(&self, name: &str) {
         let server = &self.client.server;
         server.metrics.slow_consumers.inc();
-        let subscriber = match name {
-            "" => "a NATS subscriber".to_owned(),
-            name => format!("NATS subscriber `{name}`"),
-        };
-        server.broker.live.count_slow_subscriber("nats", &subscriber);
+        let peer = self.client.endpoints.client;
+        tracing::warn!(%peer, name, "disconnected a slow NATS subscriber");
+        server.broker.live.count_slow_subscriber("nats", &"a NATS subscriber");
     }
 
     fn updated_info(&mut self) -> Vec<u8> {
