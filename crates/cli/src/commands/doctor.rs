@@ -8,11 +8,13 @@ use diagnosis::{
     Access, ArchiveReport, ArchiveState, ExportTests, Fetcher, Finding, GatewayState, Readiness,
     Survey, Target,
 };
+use futures_util::future::join_all;
+use serde_json::Value;
 
 use super::Session;
 use crate::cluster::Service;
 use crate::http::HttpError;
-use crate::output::{Output, Table, count, say};
+use crate::output::{Output, Table, count, note, say};
 
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let survey = if session.endpoints.may_serve(Service::Gateway) {
@@ -62,16 +64,50 @@ async fn survey_service(session: &Session) -> anyhow::Result<Survey> {
         bail!("the endpoints are different services; pass a gateway, or the nodes of one service");
     };
     let fetcher = session.http.fetcher();
-    let nodes = GatewayState::of_service(service.name(), &session.endpoints.urls());
-    let targets = Target::of_upstreams(&nodes.upstreams);
     // Unlike a survey, this request reports a rejected token.
     let status_path = if service == Service::Replica { REPLICATION } else { "/v1/cluster" };
-    fetcher.get(&session.url(service, ""), status_path).await.map_err(HttpError::from)?;
+    let status =
+        fetcher.json(&session.url(service, ""), status_path).await.map_err(HttpError::from)?;
+    let urls = with_other_members(&fetcher, session.endpoints.urls(), &status).await;
+    let nodes = GatewayState::of_service(service.name(), &urls);
+    let targets = Target::of_upstreams(&nodes.upstreams);
     let (survey, export_tests) = tokio::join!(
         Box::pin(Survey::collect(&fetcher, nodes, targets.clone(), Access::Direct)),
         Box::pin(ExportTests::of_nodes(&fetcher, &targets)),
     );
     Ok(survey.with_export_tests(export_tests))
+}
+
+/// Adds the other members that `status` lists, because some problems appear on only one node. It names
+/// those that do not respond, whose addresses may be valid only inside the cluster.
+async fn with_other_members(
+    fetcher: &Fetcher,
+    mut urls: Vec<String>,
+    status: &Value,
+) -> Vec<String> {
+    let members =
+        ["brokers", "members"].iter().filter_map(|list| status[list].as_array()).flatten();
+    let members =
+        members.filter_map(|member| member["name"].as_str().zip(member["client_url"].as_str()));
+    let anonymous = &fetcher.with_authorization(None);
+    let node_at = |url: String| async move {
+        let version: Value = anonymous.json(&url, "/version").await.ok()?;
+        version["node"].as_str().map(str::to_owned)
+    };
+    let given = join_all(urls.iter().cloned().map(node_at)).await;
+    let is_given = |name: &str| given.iter().flatten().any(|node| node == name);
+    let others: Vec<_> = members
+        .filter(|(name, url)| !is_given(name) && !urls.iter().any(|given| given == url))
+        .collect();
+    let found = join_all(others.iter().map(|(_, url)| node_at((*url).to_owned()))).await;
+    for ((name, url), node) in others.into_iter().zip(found) {
+        if node.as_deref() == Some(name) {
+            urls.push(url.to_owned());
+        } else {
+            note!("The member {name:?} was not checked, because it does not respond at {url:?}.");
+        }
+    }
+    urls
 }
 
 /// Returns the state of the gateway, and its routes with all of their settings.

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::http::{Method, StatusCode};
 use axum::routing::get;
 use serde_json::json;
-use testkit::{Link, Relay, free_address};
+use testkit::{Link, Relay, TIMEOUT, eventually_blocking, free_address};
 
 use super::Cluster;
 
@@ -104,5 +104,29 @@ async fn local_nodes_are_used_in_order_unless_they_belong_to_another_cluster() {
             Some(expected) => assert_eq!(cli.json(&request)["port"], expected),
             None => assert!(cli.error(&request).contains("start a local cluster")),
         }
+    }
+}
+
+#[test]
+fn doctor_finds_loss_on_any_broker_from_one_endpoint() {
+    let cluster = Cluster::start(&["--brokers", "3"]);
+    cluster.until(&["queue", "create", "lossy", "--max-deliveries", "1"]);
+    cluster.until(&["queue", "send", "lossy", "a"]);
+    let delivery = cluster.json(&["queue", "receive", "lossy", "--wait", "20"]);
+    cluster.until(&["queue", "nack", "lossy", delivery["messages"][0]["ack_id"].as_str().unwrap()]);
+    // Only the queue's leader reports the discard.
+    for port in [7070, 17070, 27070] {
+        let endpoint = format!("--endpoint=127.0.0.1:{}", cluster.port(port));
+        eventually_blocking(
+            TIMEOUT,
+            &format!("doctor {endpoint} reports the discard once"),
+            || {
+                let report =
+                    String::from_utf8(cluster.run(&[&endpoint, "--output=json", "doctor"]).stdout)
+                        .unwrap();
+                let count = report.matches("discarded 1 message of queue `lossy`").count();
+                if count == 1 { Ok(()) } else { Err(report) }
+            },
+        );
     }
 }
