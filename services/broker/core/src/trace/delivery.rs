@@ -282,6 +282,53 @@ pub(crate) fn settle_for_consumers(
             let started = tokio::time::Instant::now().into_std();
             PendingSpan::below(parent, Box::new(move |hop| start(&queue, hop, Some(started))))
         }
-        links => PendingSpan::new(start(queue, delivery, None), links),
+        links => {
+            let links = links.map(|read| or_remembered(read, tracer, ids));
+            PendingSpan::new(start(queue, delivery, None), links)
+        }
+    }
+}
+
+/// Uses the remembered hops if `read` finds none, as on a replica that lags or has applied the ack.
+fn or_remembered(read: HopLookup, tracer: &MessageTracer, ids: &[AckId]) -> HopLookup {
+    let keys = ids.iter().take(MAX_LINKS).map(DeliveryKey::of);
+    let remembered = keys.filter_map(|key| tracer.recall(key)).collect();
+    Box::pin(async move {
+        let hops = read.await;
+        if hops.is_empty() { remembered } else { hops }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use chassis::config::MessagingSettings;
+    use futures_util::FutureExt as _;
+    use telemetry::trace::TraceContext;
+
+    use super::*;
+
+    #[test]
+    fn batch_links_to_remembered_hops_only_if_replica_has_none() {
+        let tracer = MessageTracer::new(MessagingSettings::default());
+        let epoch = messaging::ids::Epoch(1);
+        let ids = [1, 2].map(|message| AckId {
+            group: 1,
+            subscription: 0,
+            generation: 0,
+            message,
+            delivery: 1,
+            epoch,
+        });
+        let hop = || Hop::new(&TraceContext::random().text(), None).unwrap();
+        for id in &ids {
+            tracer.remember(DeliveryKey::of(id), hop());
+        }
+        let count = |read: Vec<Hop>| {
+            or_remembered(std::future::ready(read).boxed(), &tracer, &ids)
+                .now_or_never()
+                .unwrap()
+                .len()
+        };
+        assert_eq!([count(Vec::new()), count(vec![hop()])], [2, 1]);
     }
 }
