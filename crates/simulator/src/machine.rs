@@ -95,6 +95,18 @@ impl Machine {
         self.crash(SimDisk::crash);
     }
 
+    /// Kills the process, and gives the next one another disk, such as an older [`SimDisk::fork`].
+    pub fn replace_disk(&self, disk: SimDisk) {
+        self.hardware.world.network.close_all(self.id());
+        self.boot_from(disk);
+    }
+
+    /// Resets the connections to `port` and refuses new ones, as a firewall does, or accepts them again.
+    /// The machine's own connections to others are not affected.
+    pub fn set_port_rejected(&self, port: u16, is_rejected: bool) {
+        self.hardware.world.network.set_rejected(self.address(port), is_rejected);
+    }
+
     fn power_on(&self) {
         self.hardware.world.network.power_on(self.id());
     }
@@ -103,6 +115,10 @@ impl Machine {
     fn crash(&self, damage: fn(&SimDisk)) {
         let disk = self.disk().fork(self.hardware.world.rng.lock().next_u64());
         damage(&disk);
+        self.boot_from(disk);
+    }
+
+    fn boot_from(&self, disk: SimDisk) {
         let next = Boot::new(self.hardware.clone(), disk);
         let previous = std::mem::replace(&mut *self.boot.lock(), next);
         previous.crash();

@@ -51,6 +51,8 @@ struct State {
     rng: Rng,
     names: Vec<String>,
     powered_off: BTreeSet<MachineId>,
+    /// The addresses that refuse connections even if they have a listener.
+    rejected: BTreeSet<SocketAddr>,
     links: BTreeMap<(MachineId, MachineId), LinkState>,
     backlogs: BTreeMap<SocketAddr, Backlog>,
     ends: Vec<End>,
@@ -80,6 +82,7 @@ impl Network {
             rng,
             names: Vec::new(),
             powered_off: BTreeSet::new(),
+            rejected: BTreeSet::new(),
             links: BTreeMap::new(),
             backlogs: BTreeMap::new(),
             ends: Vec::new(),
@@ -159,6 +162,21 @@ impl Network {
         self.0.lock().powered_off.remove(&machine);
     }
 
+    pub(crate) fn set_rejected(&self, address: SocketAddr, is_rejected: bool) {
+        let mut state = self.0.lock();
+        if !is_rejected {
+            state.rejected.remove(&address);
+            return;
+        }
+        state.rejected.insert(address);
+        for end in 0..state.ends.len() {
+            if state.ends[end].address == address {
+                state.ends[end].reset();
+                state.ends[wire::peer(end)].reset();
+            }
+        }
+    }
+
     pub(crate) fn bind(&self, machine: MachineId, port: u16) -> io::Result<Listener> {
         let mut state = self.0.lock();
         let port = if port == 0 { state.free_port() } else { port };
@@ -212,6 +230,9 @@ impl State {
 
     /// Creates both ends of a connection, and returns that of the client.
     fn open(&mut self, from: MachineId, to: SocketAddr) -> io::Result<EndId> {
+        if self.rejected.contains(&to) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
         let local = SocketAddr::new(ip(from), self.free_port());
         let backlog = self.backlogs.get_mut(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
         let client = self.ends.len();
