@@ -21,6 +21,8 @@ use runtime::simulation::{self, Host, Stream};
 pub use runtime::simulation::{HttpError, HttpResponse};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+pub use crate::request::execute;
+
 /// Shorter than the time after which a server closes an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The connect timeout of [`send`].

@@ -13,7 +13,7 @@
 //! | `machine`, `boot` | A machine and its faults; the tasks, disk and sockets of one boot |
 //! | `network` | TCP with delay, limited bandwidth and retransmission |
 //! | `clock`, `logs` | Simulated time; the nodes' log, with the simulated time and the machine |
-//! | [`http`] | The HTTP client that replaces reqwest's |
+//! | [`http`], `request` | The HTTP client that replaces reqwest's |
 //!
 //! **Invariant:** in a new process, the seed determines every byte on the network and its time.
 //! [`World::digest`] proves that.
@@ -28,6 +28,7 @@ pub mod http;
 mod logs;
 mod machine;
 mod network;
+mod request;
 mod world;
 
 pub use machine::Machine;

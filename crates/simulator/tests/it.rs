@@ -120,6 +120,19 @@ fn killed_process_closes_connections_and_refuses_new_ones() {
 }
 
 #[test]
+fn rejected_port_resets_connections_and_refuses_new_ones_until_it_reopens() {
+    simulator::test(async |world| {
+        let (server, mut stream) = connect_to_echo_server(&world).await;
+        server.set_port_rejected(PORT, true);
+        assert_eq!(stream.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+        let refused = TcpStream::connect(server.address(PORT)).await.unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+        server.set_port_rejected(PORT, false);
+        TcpStream::connect(server.address(PORT)).await.unwrap();
+    });
+}
+
+#[test]
 fn machine_without_power_is_silent_and_resets_connections_after_its_boot() {
     simulator::test(async |world| {
         let (server, mut stream) = connect_to_echo_server(&world).await;
@@ -167,5 +180,24 @@ fn panic_in_detached_task_fails_run() {
     simulator::test(async |world| {
         world.machine("a").spawn(async { panic!("injected") });
         sleep(SECOND).await;
+    });
+}
+
+#[test]
+fn timeout_of_reqwest_request_covers_response_body() {
+    simulator::test(async |world| {
+        let server = world.machine("server");
+        let listener = server.run(TcpListener::bind(server.address(80))).await.unwrap();
+        server.spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream.write_all(b"HTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\na").await.unwrap();
+            sleep(60 * SECOND).await;
+        });
+        let request = reqwest::Client::new().get("http://server/").timeout(5 * SECOND);
+        let response = simulator::http::execute(request).await.unwrap();
+        assert_eq!(response.status(), 201);
+        assert!(response.text().await.is_err());
+        assert_eq!(world.now().as_secs(), 5);
     });
 }
