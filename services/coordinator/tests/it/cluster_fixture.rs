@@ -1,47 +1,87 @@
-//! A cluster of coordinators in the test's own process.
+//! A cluster of coordinators in the test's own process. The nodes run under the simulator, unless a
+//! program must use their files.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chassis::clock::Clock;
 use chassis::progress::Progress;
-use chassis::testing::{Running, start_where_configured};
+use chassis::testing::{Options, Running, start_with};
 use coordinator::Config;
 use futures_util::future::join_all;
-use reqwest::{Client, RequestBuilder};
+use reqwest::{Client, RequestBuilder, Response};
 use serde_json::Value;
+use simulator::{Machine, World};
 use tempfile::TempDir;
 use testkit::{eventually, free_port};
 
 pub(crate) struct Node {
     pub(crate) config: Config,
+    pub(crate) options: Options,
     running: Option<Running<Config>>,
-    _dir: TempDir,
+    host: Host,
+}
+
+enum Host {
+    Real { _data_dir: TempDir },
+    Simulated(Machine),
 }
 
 impl Node {
-    /// A node that is not running yet, with an empty data directory.
+    /// A node that is not running yet, with real sockets and an empty temporary directory.
     pub(crate) fn new(name: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::default();
-        name.clone_into(&mut config.base.node);
         config.base.data_dir = dir.path().to_owned();
         config.base.listen.set_port(free_port());
         config.base.peer_listen.set_port(free_port());
         config.cluster.members.heartbeat_ms = 50;
+        Self::on(Host::Real { _data_dir: dir }, name, config)
+    }
 
-        Self { config, running: None, _dir: dir }
+    /// A node that is not running yet, on its own simulated machine.
+    pub(crate) fn simulated(world: &World, name: &str) -> Self {
+        let machine = world.machine(name);
+        let mut config = Config::default();
+        config.base.data_dir = "/data".into();
+        config.base.listen = machine.address(2379);
+        config.base.peer_listen = machine.address(2380);
+        Self::on(Host::Simulated(machine), name, config)
+    }
+
+    fn on(host: Host, name: &str, mut config: Config) -> Self {
+        name.clone_into(&mut config.base.node);
+        let mut options = Options::of::<Config>();
+        options.use_configured_addresses = true;
+        Self { config, options, running: None, host }
+    }
+
+    pub(crate) fn machine(&self) -> &Machine {
+        let Host::Simulated(machine) = &self.host else { panic!("the node is not simulated") };
+        machine
+    }
+
+    async fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        match &self.host {
+            Host::Real { .. } => work.await,
+            Host::Simulated(machine) => machine.run(work).await,
+        }
     }
 
     pub(crate) async fn start(&mut self) {
-        let start =
-            start_where_configured(self.config.clone(), Clock::system(), coordinator::start);
-        self.running = Some(Box::pin(start).await);
+        let start = start_with(self.config.clone(), self.options.clone(), coordinator::start);
+        self.running = Some(self.run(Box::pin(start)).await.unwrap());
+    }
+
+    /// Stops the node gracefully, as SIGTERM does.
+    pub(crate) async fn drain(&mut self) {
+        let running = self.running.take().unwrap();
+        self.run(Box::pin(running.stop())).await;
     }
 
     /// Stops the node without a drain.
     pub(crate) async fn abort(&mut self) {
-        self.running.take().unwrap().abort().await;
+        let running = self.running.take().unwrap();
+        self.run(Box::pin(running.abort())).await;
     }
 
     pub(crate) fn progress(&self) -> &Progress {
@@ -95,15 +135,24 @@ pub(crate) async fn start_all(nodes: &mut [Node]) {
     }
 }
 
-/// Bootstraps a cluster of the nodes `a`, `b` and `c`.
-pub(crate) async fn three_nodes() -> [Node; 3] {
-    let mut nodes = ["a", "b", "c"].map(Node::new);
+/// Starts `nodes` as the initial members of a cluster.
+pub(crate) async fn bootstrap(mut nodes: [Node; 3]) -> [Node; 3] {
     let peers = peers(&nodes);
     for node in &mut nodes {
         node.config.cluster.members.initial_peers = peers.clone();
     }
     start_all(&mut nodes).await;
     nodes
+}
+
+/// Bootstraps a simulated cluster of the nodes `a`, `b` and `c`.
+pub(crate) async fn three_nodes(world: &World) -> [Node; 3] {
+    Box::pin(bootstrap(["a", "b", "c"].map(|name| Node::simulated(world, name)))).await
+}
+
+/// Sends a request and returns its response, whose body must end within 30 s.
+pub(crate) async fn open(request: RequestBuilder) -> Response {
+    simulator::http::execute(request.timeout(Duration::from_secs(30))).await.unwrap()
 }
 
 /// Sends a request and returns the status of its response.
@@ -120,6 +169,6 @@ pub(crate) async fn body_of(request: RequestBuilder) -> String {
 
 /// Returns the status and the whole body.
 pub(crate) async fn send(request: RequestBuilder) -> (u16, String) {
-    let response = request.timeout(Duration::from_secs(30)).send().await.unwrap();
+    let response = open(request).await;
     (response.status().as_u16(), response.text().await.unwrap())
 }

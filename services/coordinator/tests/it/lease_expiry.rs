@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use chassis::clock::Clock;
 use serde_json::json;
 use testkit::eventually;
 
@@ -33,22 +32,24 @@ async fn lease_expires_across_repeated_restarts() {
     server.until(&path, |response| response.status == 404).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lease_expires_and_watch_survives_repeated_leader_changes() {
-    let nodes = three_nodes().await;
-    let watch = nodes[0].get("/v1/watch?key=k");
-    let mut watch = crate::stream::StreamReader::open(watch).await;
-    let requested = Clock::system().now();
-    let path = format!("/v1/leases/{}", nodes[0].grant(2).await);
-    let mut leaders = ["a", "b", "c"].into_iter().cycle();
-    eventually("the lease expires", async || {
-        send(nodes[0].post("/v1/cluster/transfer", &json!({ "to": leaders.next() }))).await;
-        // The length of a term.
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        status_of(nodes[0].get(&path)).await == 404
-    })
-    .await;
-    assert!(requested.elapsed() >= Duration::from_secs(2), "the lease expired early");
-    nodes[0].put("k").await;
-    assert_eq!(watch.change().await.name, "put");
+#[test]
+fn lease_expires_and_watch_survives_repeated_leader_changes() {
+    simulator::test(async |world| {
+        let nodes = three_nodes(&world).await;
+        let watch = nodes[0].get("/v1/watch?key=k");
+        let mut watch = crate::stream::StreamReader::open(watch).await;
+        let requested = world.now();
+        let path = format!("/v1/leases/{}", nodes[0].grant(2).await);
+        let mut leaders = ["a", "b", "c"].into_iter().cycle();
+        eventually("the lease expires", async || {
+            send(nodes[0].post("/v1/cluster/transfer", &json!({ "to": leaders.next() }))).await;
+            // The length of a term.
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            status_of(nodes[0].get(&path)).await == 404
+        })
+        .await;
+        assert!(world.now() - requested >= Duration::from_secs(2), "the lease expired early");
+        nodes[0].put("k").await;
+        assert_eq!(watch.change().await.name, "put");
+    });
 }

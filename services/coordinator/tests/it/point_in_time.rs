@@ -10,7 +10,7 @@ use reqwest::Client;
 use serde_json::{Value, json};
 use testkit::eventually;
 
-use crate::cluster_fixture::{Node, body_of, peers, send, start_all, status_of, three_nodes};
+use crate::cluster_fixture::{Node, body_of, bootstrap, peers, send, start_all, status_of};
 use crate::process;
 
 /// The responses of a base and of the batches after it.
@@ -121,7 +121,7 @@ async fn standalone() -> Node {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_is_restored_to_moment_before_mistake_across_leader_loss() {
-    let mut nodes = Vec::from(three_nodes().await);
+    let mut nodes = Vec::from(Box::pin(bootstrap(["a", "b", "c"].map(Node::new))).await);
     put_all(&nodes[0], "app/early").await;
     let leader = json_of(&nodes[0], "/v1/cluster").await["leader"].take();
     let leader = nodes.iter().position(|node| leader == node.config.base.node).unwrap();

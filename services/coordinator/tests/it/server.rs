@@ -29,6 +29,12 @@ pub(crate) struct Response {
 }
 
 impl Response {
+    pub(crate) async fn read(response: reqwest::Response) -> Self {
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
+        Self { status, headers, body: response.bytes().await.unwrap().to_vec() }
+    }
+
     pub(crate) fn text(&self) -> &str {
         str::from_utf8(&self.body).unwrap()
     }
@@ -60,12 +66,10 @@ impl Server {
         Self::start_with_options(config, Options::of::<Config>()).await
     }
 
-    /// Also takes the settings that `Config` has no field for. A node with peers listens on
-    /// the addresses in `config`.
+    /// Also takes the settings that `Config` has no field for.
     pub(crate) async fn start_with_extensions(config: Config, settings: &Value) -> Self {
         let mut options = Options::of::<Config>();
         options.extensions = options.extensions.with_service(settings);
-        options.use_configured_addresses = !config.cluster.members.initial_peers.is_empty();
         Self::start_with_options(config, options).await
     }
 
@@ -121,10 +125,7 @@ impl Server {
     }
 
     pub(crate) async fn send(&self, request: RequestBuilder) -> Response {
-        let response = request.send().await.unwrap();
-        let status = response.status().as_u16();
-        let headers = response.headers().clone();
-        Response { status, headers, body: response.bytes().await.unwrap().to_vec() }
+        Response::read(request.send().await.unwrap()).await
     }
 
     pub(crate) async fn call(&self, method: &str, path: &str, body: impl Into<String>) -> Response {

@@ -3,6 +3,7 @@
 use client::http::EventParser;
 use reqwest::{RequestBuilder, Response};
 use serde_json::Value;
+use simulator::http::execute;
 use testkit::TIMEOUT;
 
 pub(crate) struct StreamReader {
@@ -12,7 +13,7 @@ pub(crate) struct StreamReader {
 
 impl StreamReader {
     pub(crate) async fn open(request: RequestBuilder) -> Self {
-        let response = tokio::time::timeout(TIMEOUT, request.send()).await.unwrap().unwrap();
+        let response = tokio::time::timeout(TIMEOUT, execute(request)).await.unwrap().unwrap();
         assert_eq!(response.status(), 200);
         Self { response, buffer: String::new() }
     }

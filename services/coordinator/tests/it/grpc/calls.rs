@@ -146,40 +146,43 @@ async fn gzip_request_is_accepted() {
 }
 
 /// The names are those that the dashboard and the alert rules of etcd's monitoring mixin query.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_of_etcd_dashboard_and_alerts_exist() {
-    let nodes = crate::cluster_fixture::three_nodes().await;
-    nodes[0].put("key").await;
-    let names = [
-        "etcd_disk_backend_commit_duration_seconds_bucket{",
-        "etcd_disk_wal_fsync_duration_seconds_bucket{",
-        "etcd_mvcc_db_total_size_in_bytes ",
-        "etcd_mvcc_db_total_size_in_use_in_bytes ",
-        "etcd_network_client_grpc_received_bytes_total ",
-        "etcd_network_client_grpc_sent_bytes_total ",
-        "etcd_network_peer_received_bytes_total{From=",
-        "etcd_network_peer_round_trip_time_seconds_count{To=",
-        "etcd_network_peer_sent_bytes_total{To=",
-        "etcd_network_peer_sent_failures_total{To=",
-        "etcd_server_has_leader 1",
-        "etcd_server_leader_changes_seen_total ",
-        "etcd_server_proposals_applied_total ",
-        "etcd_server_proposals_committed_total ",
-        "etcd_server_proposals_failed_total ",
-        "etcd_server_proposals_pending ",
-        "etcd_server_quota_backend_bytes ",
-        "grpc_server_handling_seconds_bucket{",
-        "grpc_server_started_total{",
-        r#"grpc_server_handled_total{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put",grpc_code="OK"} "#,
-    ];
-    testkit::eventually("the members export every series", async || {
-        let mut metrics = String::new();
-        for node in &nodes {
-            put(&connect(&node.url("")), "key", "v").await;
-            metrics += &crate::cluster_fixture::body_of(node.get("/metrics")).await;
-        }
-        let absent = names.iter().find(|name| !metrics.lines().any(|line| line.starts_with(*name)));
-        absent.map_or(Ok(()), |name| Err((*name).to_owned()))
-    })
-    .await;
+#[test]
+fn metrics_of_etcd_dashboard_and_alerts_exist() {
+    simulator::test(async |world| {
+        let nodes = crate::cluster_fixture::three_nodes(&world).await;
+        nodes[0].put("key").await;
+        let names = [
+            "etcd_disk_backend_commit_duration_seconds_bucket{",
+            "etcd_disk_wal_fsync_duration_seconds_bucket{",
+            "etcd_mvcc_db_total_size_in_bytes ",
+            "etcd_mvcc_db_total_size_in_use_in_bytes ",
+            "etcd_network_client_grpc_received_bytes_total ",
+            "etcd_network_client_grpc_sent_bytes_total ",
+            "etcd_network_peer_received_bytes_total{From=",
+            "etcd_network_peer_round_trip_time_seconds_count{To=",
+            "etcd_network_peer_sent_bytes_total{To=",
+            "etcd_network_peer_sent_failures_total{To=",
+            "etcd_server_has_leader 1",
+            "etcd_server_leader_changes_seen_total ",
+            "etcd_server_proposals_applied_total ",
+            "etcd_server_proposals_committed_total ",
+            "etcd_server_proposals_failed_total ",
+            "etcd_server_proposals_pending ",
+            "etcd_server_quota_backend_bytes ",
+            "grpc_server_handling_seconds_bucket{",
+            "grpc_server_started_total{",
+            r#"grpc_server_handled_total{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put",grpc_code="OK"} "#,
+        ];
+        testkit::eventually("the members export every series", async || {
+            let mut metrics = String::new();
+            for node in &nodes {
+                put(&connect(&node.url("")), "key", "v").await;
+                metrics += &crate::cluster_fixture::body_of(node.get("/metrics")).await;
+            }
+            let absent =
+                names.iter().find(|name| !metrics.lines().any(|line| line.starts_with(*name)));
+            absent.map_or(Ok(()), |name| Err((*name).to_owned()))
+        })
+        .await;
+    });
 }

@@ -186,23 +186,25 @@ async fn keepalive_responds_in_order_and_reports_missing_lease() {
     assert!(renewals.responses.message().await.unwrap().is_none());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_watch_follows_disk_stall() {
-    let mut node = Node::new("a");
-    node.start().await;
-    let request = stream::iter([HealthCheckRequest { service: String::new() }]);
-    let client = connect(&node.url(""));
-    let mut health = client.stream(method::HEALTH_WATCH, request).await.unwrap();
-    for (verdict, expected) in [
-        (Ok(()), ServingStatus::Serving),
-        (Err("fsync hangs".to_owned()), ServingStatus::NotServing),
-        (Ok(()), ServingStatus::Serving),
-    ] {
-        node.progress().report(Cause::Disk, verdict);
-        let response: HealthCheckResponse = health.message().await.unwrap().unwrap();
-        assert_eq!(response.status, Enum(expected));
-    }
-    node.abort().await;
+#[test]
+fn health_watch_follows_disk_stall() {
+    simulator::test(async |world| {
+        let mut node = Node::simulated(&world, "a");
+        node.start().await;
+        let request = stream::iter([HealthCheckRequest { service: String::new() }]);
+        let client = connect(&node.url(""));
+        let mut health = client.stream(method::HEALTH_WATCH, request).await.unwrap();
+        for (verdict, expected) in [
+            (Ok(()), ServingStatus::Serving),
+            (Err("fsync hangs".to_owned()), ServingStatus::NotServing),
+            (Ok(()), ServingStatus::Serving),
+        ] {
+            node.progress().report(Cause::Disk, verdict);
+            let response: HealthCheckResponse = health.message().await.unwrap().unwrap();
+            assert_eq!(response.status, Enum(expected));
+        }
+        node.abort().await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -233,23 +235,25 @@ async fn drain_ends_streams_with_unavailable() {
     assert_status(next_status().await, GrpcCode::Unavailable, stopped);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_streams_with_hasleader_end_without_quorum() {
-    let [a, mut b, mut c] = three_nodes().await;
-    a.put("key").await;
-    let client = connect(&a.url(""));
-    let strict = client.with_metadata("hasleader", "true").unwrap();
-    let open = async || WatchStream::open(&strict, method::WATCH).await.ok();
-    let mut required = eventually("the node has a leader", open).await;
-    b.abort().await;
-    c.abort().await;
+#[test]
+fn only_streams_with_hasleader_end_without_quorum() {
+    simulator::test(async |world| {
+        let [a, mut b, mut c] = three_nodes(&world).await;
+        a.put("key").await;
+        let client = connect(&a.url(""));
+        let strict = client.with_metadata("hasleader", "true").unwrap();
+        let open = async || WatchStream::open(&strict, method::WATCH).await.ok();
+        let mut required = eventually("the node has a leader", open).await;
+        b.abort().await;
+        c.abort().await;
 
-    let no_leader = "etcdserver: no leader";
-    assert_status(required.try_next().await, GrpcCode::Unavailable, no_leader);
-    let mut plain = WatchStream::watching(&client, from_revision(1)).await;
-    assert_eq!(plain.next().await.events[0].kv.key, blob("key"));
-    let reopened = WatchStream::open(&strict, method::WATCH).await.map(|_stream| ());
-    assert_status(reopened, GrpcCode::Unavailable, no_leader);
-    let status: StatusResponse = client.call(method::STATUS, Empty {}).await.unwrap();
-    assert_eq!(status.errors, [no_leader]);
+        let no_leader = "etcdserver: no leader";
+        assert_status(required.try_next().await, GrpcCode::Unavailable, no_leader);
+        let mut plain = WatchStream::watching(&client, from_revision(1)).await;
+        assert_eq!(plain.next().await.events[0].kv.key, blob("key"));
+        let reopened = WatchStream::open(&strict, method::WATCH).await.map(|_stream| ());
+        assert_status(reopened, GrpcCode::Unavailable, no_leader);
+        let status: StatusResponse = client.call(method::STATUS, Empty {}).await.unwrap();
+        assert_eq!(status.errors, [no_leader]);
+    });
 }
