@@ -2,12 +2,14 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use chassis::config::ServiceConfig;
 use chassis::testing::Running;
 use futures_util::future::LocalBoxFuture;
 use sim::Check;
 use simulator::{Machine, World};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +20,8 @@ pub(crate) type Program = Box<dyn Fn(usize, CancellationToken) -> LocalBoxFuture
 pub(crate) struct Cluster {
     pub(crate) world: World,
     pub(crate) machines: Vec<Machine>,
+    /// Wakes its waiters just before each fault, so that clients can have requests in flight.
+    pub(crate) before_fault: Arc<Notify>,
     program: Program,
     processes: RefCell<Vec<Option<Process>>>,
     failures: Rc<RefCell<Vec<String>>>,
@@ -51,8 +55,14 @@ impl Cluster {
     /// Starts `program` on each machine. It does not wait until the nodes are ready.
     pub(crate) fn start(world: &World, machines: Vec<Machine>, program: Program) -> Self {
         let processes = RefCell::new(machines.iter().map(|_| None).collect());
-        let cluster =
-            Self { world: world.clone(), machines, program, processes, failures: Rc::default() };
+        let cluster = Self {
+            world: world.clone(),
+            machines,
+            before_fault: Arc::default(),
+            program,
+            processes,
+            failures: Rc::default(),
+        };
         cluster.start_stopped_nodes();
         cluster
     }

@@ -61,6 +61,8 @@ pub(crate) async fn run(
     let mut rng = cluster.world.rng();
     for _ in 0..count {
         sleep(millis(&mut rng, 500..5_000)).await;
+        cluster.before_fault.notify_waiters();
+        sleep(millis(&mut rng, 0..16)).await;
         let fault = rng.one_of(faults);
         let victim = rng.index(cluster.machines.len());
         // Only a fault that outlasts the limit can show a stall.

@@ -12,8 +12,8 @@ use sim::linearizability::{self, Model, Verdict, check};
 use sim::serializable;
 use sim::watch::{self, Event};
 
-use crate::load::locks::{FENCE, owner_of};
-use crate::record::Record;
+use super::load::locks::{FENCE, owner_of};
+use super::record::Record;
 
 /// Step limit of the linearizability search, over all keys. The workload is sized to stay below it.
 const BUDGET: u64 = 20_000_000;

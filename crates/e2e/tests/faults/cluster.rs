@@ -2,18 +2,17 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::etcd::GrpcClient;
 use e2e::Disk;
 use mutex::{Mutex, MutexGuard};
-use reqwest::{Client, Method};
+use reqwest::Method;
 use serde_json::{Value, json};
 use testkit::eventually;
 use tokio::time::{sleep, timeout};
 
+use crate::load::endpoint::CLIENT_TIMEOUT;
+pub(crate) use crate::load::endpoint::Endpoint;
 use crate::member::{Launch, Location, Member, POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::membership::Replacement;
 use crate::network::{Kind, MEMBERS, Network};
@@ -22,10 +21,6 @@ use crate::network::{Kind, MEMBERS, Network};
 /// constant elections.
 const HEARTBEAT_MS: u64 = 60;
 const ELECTION_MS: u64 = 600;
-
-/// Client timeout, about one election. With a longer one, clients would spend most of a partition
-/// waiting.
-pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Low, so that members restart from snapshots and receive them from peers.
 const SNAPSHOT_ENTRIES: u64 = 300;
@@ -45,27 +40,6 @@ pub(crate) struct Cluster {
     pub(crate) replacement: Option<Replacement>,
     /// The skew of each wall clock in seconds. Empty if clocks cannot be skewed.
     clocks: Vec<i64>,
-}
-
-/// The client endpoint of a member.
-#[derive(Clone)]
-pub(crate) struct Endpoint {
-    /// The index of the member.
-    pub(crate) number: usize,
-    pub(crate) url: String,
-    pub(crate) client: Client,
-    pub(crate) grpc: GrpcClient,
-    /// The timeout of a call.
-    pub(crate) timeout: Duration,
-    start_count: Arc<AtomicU64>,
-}
-
-impl Endpoint {
-    /// Returns the number of the member's current process. If it is the same before and after a
-    /// request, that process served the request.
-    pub(crate) fn incarnation(&self) -> u64 {
-        self.start_count.load(Ordering::SeqCst)
-    }
 }
 
 impl Cluster {

@@ -8,6 +8,9 @@
 //! Faults include [`membership`] changes. After healing the cluster, [`run`] reads the store's full
 //! history from each member, and [`checker`] compares it with the clients' history ([`record`]).
 //!
+//! The example `simulate` runs the same workload and checker under the simulator, so `load`, `record` and
+//! `checker` import no other module.
+//!
 //! [`mistakes`] adds operator mistakes, such as a wrong configuration or an old data directory, to
 //! the runs of all three services. [`soak`] runs all services together for a long time.
 //!
@@ -31,6 +34,8 @@ mod network;
 
 #[cfg(test)]
 mod checker;
+#[cfg(test)]
+mod evidence;
 #[cfg(test)]
 mod record;
 

@@ -11,10 +11,11 @@ use tokio::time::timeout;
 
 use crate::checker::check_history;
 use crate::cluster::{Cluster, Endpoint};
+use crate::evidence::Evidence;
 use crate::load::{Intensity, Load, leases, watchers};
 use crate::member::WAIT_TIMEOUT;
 use crate::network::Kind;
-use crate::record::{Evidence, Record, Recorder};
+use crate::record::{Record, Recorder};
 
 /// The key of the final write, which is under every watched prefix.
 const END: &str = "r/end";
@@ -57,7 +58,7 @@ impl Run {
         let evidence = Evidence(Arc::clone(&recorder));
         cluster.start().await;
         let mut rng = Rng::new(seed);
-        let load = Load::start(cluster.endpoints(), recorder, intensity, &mut rng);
+        let load = Load::start(cluster.endpoints(), recorder, intensity.pace(), &mut rng);
         let run = Self { evidence, name, load: Some(load), rng, cluster };
         run.progress(25).await;
         run
@@ -89,6 +90,7 @@ impl Run {
         let left = self.evidence.0.record().tenancies.clone();
         leases::all_gone(&endpoints[0], &left).await;
         let end = write(&endpoints[0], END, "end").await;
+        load.start_late_watch();
         let watched = load.watched(end).await;
         // A watcher may have seen later revisions, from leases that expired after the final write.
         let events = watched.iter().flat_map(|watched| &watched.events);

@@ -16,10 +16,11 @@ use testkit::{Signal, eventually};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, Endpoint};
+use crate::evidence::Evidence;
 use crate::load::Intensity;
 use crate::member::WAIT_TIMEOUT;
 use crate::network::{Kind, MEMBERS, around, between};
-use crate::record::{Evidence, Recorder};
+use crate::record::Recorder;
 use load::Load;
 use record::Partition;
 

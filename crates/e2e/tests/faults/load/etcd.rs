@@ -17,8 +17,8 @@ use sim::Rng;
 use sim::history::Outcome;
 use tokio::time::timeout;
 
+use super::endpoint::Endpoint;
 use super::http::{CallResult, send};
-use crate::cluster::Endpoint;
 
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";

@@ -10,9 +10,9 @@ use sim::history::Outcome;
 use sim::linearizability::kv::{Op, Ret};
 use sim::watch::Event;
 
+use super::Completion;
 use super::etcd::{CallError, EtcdClient, blob, int, number, text};
 use super::registers::{LastReads, OpResult};
-use crate::record::Completion;
 
 /// Executes an operation and returns its result.
 pub(super) async fn execute(client: EtcdClient<'_>, op: &Op, last_reads: &LastReads) -> OpResult {

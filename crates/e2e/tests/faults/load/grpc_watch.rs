@@ -1,23 +1,23 @@
 //! Watches over gRPC as kube-apiserver makes them: with `hasleader` and progress requests.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcd::{WatchEvents, WatchProgressRequest, WatchRequest, method};
 use client::etcd::GrpcCode;
 use sim::watch::Watched;
-use testkit::eventually;
+use testkit::{TIMEOUT, eventually};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use super::coverage::GrpcCall;
+use super::endpoint::Endpoint;
 use super::etcd::{NO_LEADER, number};
 use super::grpc_stream::BidiStream;
 use super::streams::{create_request, record_event};
-use super::watchers::{IDLE_TIMEOUT, has_reached};
-use crate::cluster::Endpoint;
-use crate::member::{POLL_INTERVAL, WAIT_TIMEOUT};
+use super::watchers::{IDLE_TIMEOUT, RECONNECT_DELAY, has_reached};
 
 /// Delay between a progress response and the next request.
 const PROGRESS_DELAY: Duration = Duration::from_millis(100);
@@ -47,7 +47,7 @@ impl LeaderWatch {
 
     /// Waits until the member ends the stream with the status on which clients change members.
     pub(crate) async fn assert_ends_without_leader(mut self) {
-        let ended = timeout(WAIT_TIMEOUT, self.0.next()).await.expect("the stream ends");
+        let ended = timeout(TIMEOUT, self.0.next()).await.expect("the stream ends");
         let status = ended.expect_err("the prefix has no events");
         assert_eq!((status.code(), status.message()), (GrpcCode::Unavailable, NO_LEADER));
     }
@@ -75,7 +75,7 @@ pub(super) async fn follow(
         if has_reached(&watched, &goal) {
             break;
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(RECONNECT_DELAY).await;
     }
     watched
 }
@@ -88,15 +88,7 @@ async fn read(
     goal: &watch::Receiver<Option<u64>>,
 ) {
     // The first request arrives while the watch is still catching up.
-    let mut request_at = Instant::now();
     for _ in 0..PROGRESS_PER_STREAM {
-        while Instant::now() < request_at {
-            match timeout_at(request_at, stream.0.next()).await {
-                Ok(Ok(message)) => _ = record(&message, shared, watched),
-                Ok(Err(_status)) => return,
-                Err(_elapsed) => {}
-            }
-        }
         stream.request_progress();
         loop {
             let Ok(Ok(message)) = timeout(IDLE_TIMEOUT, stream.0.next()).await else { return };
@@ -107,7 +99,17 @@ async fn read(
         if has_reached(watched, goal) {
             return;
         }
-        request_at = Instant::now() + PROGRESS_DELAY;
+        let mut delay = pin!(shared.think(PROGRESS_DELAY));
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut delay => break,
+                message = stream.0.next() => {
+                    let Ok(message) = message else { return };
+                    record(&message, shared, watched);
+                }
+            }
+        }
     }
 }
 

@@ -1,17 +1,10 @@
 //! HTTP calls of the workload, and the classification of their outcomes.
 
+use reqwest::RequestBuilder;
 use reqwest::header::{ETAG, HeaderMap};
-use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use sim::history::Outcome;
-
-use crate::cluster::Endpoint;
-
-impl Endpoint {
-    pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
-        self.client.request(method, format!("{}{path}", self.url)).timeout(self.timeout)
-    }
-}
+use simulator::http::{HttpError, execute};
 
 /// The result of an HTTP call.
 pub(crate) enum CallResult {
@@ -24,14 +17,14 @@ pub(crate) enum CallResult {
 }
 
 pub(crate) async fn send(request: RequestBuilder) -> CallResult {
-    match request.send().await {
+    match execute(request).await {
         Ok(response) => {
             let status = response.status().as_u16();
             let headers = response.headers().clone();
             CallResult::Response { status, headers, text: response.text().await.ok() }
         }
-        Err(error) if error.is_connect() => CallResult::NeverSent,
-        Err(_) => CallResult::NoResponse,
+        Err(HttpError::Connect(_)) => CallResult::NeverSent,
+        Err(HttpError::Lost(_)) => CallResult::NoResponse,
     }
 }
 

@@ -10,10 +10,10 @@ use testkit::eventually;
 use tokio::time::sleep;
 
 use super::coverage::GrpcCall;
+use super::endpoint::Endpoint;
 use super::etcd::{CallError, EtcdClient, Transport};
 use super::keepalive::KeepAlive;
 use super::{Shared, etcd_kv};
-use crate::cluster::Endpoint;
 
 const TTL_SECONDS: u64 = 2;
 const THINK_DELAY: Duration = Duration::from_millis(60);
@@ -42,7 +42,7 @@ impl LeaseClient {
                 self.hold(lease, &mut tenancy).await;
                 self.shared.recorder.record().tenancies.push(tenancy);
             }
-            sleep(self.shared.intensity.pause(THINK_DELAY)).await;
+            self.shared.think(THINK_DELAY).await;
         }
     }
 

@@ -11,15 +11,14 @@ use sim::fencing::Grant;
 use sim::history::Outcome;
 use sim::linearizability::lock::{Op, Ret};
 use sim::watch::Event;
-use testkit::eventually;
+use testkit::{TIMEOUT, eventually};
 use tokio::time::sleep;
 
 use super::Shared;
 use super::coverage::GrpcCall;
+use super::endpoint::Endpoint;
 use super::http::send;
 use super::wait_queues::{Kind, Ownership, TTL_SECONDS, WAIT_QUEUES, WaitQueue};
-use crate::cluster::Endpoint;
-use crate::member;
 
 /// Key prefix of the resource that a lock guards. The key holds the last token that wrote to it.
 pub(crate) const FENCE: &str = "fence/";
@@ -38,11 +37,11 @@ pub(crate) fn owner_of(event: &Event) -> Option<&str> {
 /// Acquires a lock as soon as it is free, and never renews its lease.
 pub(crate) async fn take_and_forget(endpoint: &Endpoint, lock: &str) {
     let path = format!("/v1/locks/{lock}");
-    let wait = member::WAIT_TIMEOUT.as_secs() / 2;
+    let wait = TIMEOUT.as_secs() / 2;
     let body = json!({ "ttl_seconds": TTL_SECONDS, "wait_seconds": wait });
     // If a response is lost, that waiter entry expires with its lease.
     eventually("a lock is free", || async {
-        let request = endpoint.request(Method::POST, &path).timeout(member::WAIT_TIMEOUT);
+        let request = endpoint.request(Method::POST, &path).timeout(TIMEOUT);
         send(request.json(&body)).await.success().is_some()
     })
     .await;
@@ -73,7 +72,7 @@ impl Locker {
             if let Some(holding) = self.acquire().await {
                 self.hold(holding).await;
             }
-            sleep(self.shared.intensity.pause(THINK_DELAY)).await;
+            self.shared.think(THINK_DELAY).await;
         }
     }
 

@@ -1,6 +1,7 @@
 //! The coordinator workload: clients that keep working through faults and record their history.
 
 mod coverage;
+pub(crate) mod endpoint;
 mod etcd;
 mod etcd_kv;
 mod grpc_stream;
@@ -17,21 +18,21 @@ mod streams;
 mod wait_queues;
 pub(crate) mod watchers;
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use sim::Rng;
 use sim::watch::Watched;
-use testkit::eventually;
+use testkit::{TIMEOUT, eventually};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::Endpoint;
-use crate::member;
-use crate::record::Recorder;
+use super::record::{Completion, Recorder};
 use coverage::GrpcCoverage;
+use endpoint::Endpoint;
 use etcd::Transport;
 
 /// Clients of registers and transactions.
@@ -50,6 +51,10 @@ const STREAMED: [&str; 2] = ["", "r/"];
 /// The prefixes watched over gRPC. The second changes rarely, so it relies on progress responses.
 const GRPC_WATCHED: [&str; 2] = ["", locks::FENCE];
 
+/// Waits between two requests of a client. The argument is the pause at the full rate.
+pub(crate) type Pace =
+    Box<dyn Fn(Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
+
 /// The request rate of a run's clients.
 #[derive(Clone, Copy)]
 pub(crate) enum Intensity {
@@ -66,6 +71,10 @@ impl Intensity {
             Self::Light => 10 * full,
         }
     }
+
+    pub(crate) fn pace(self) -> Pace {
+        Box::new(move |full| Box::pin(sleep(self.pause(full))))
+    }
 }
 
 /// All clients of a run. Dropping it cancels them.
@@ -80,7 +89,7 @@ pub(crate) struct Load {
 pub(crate) struct Shared {
     endpoints: Vec<Endpoint>,
     recorder: Arc<Recorder>,
-    intensity: Intensity,
+    pace: Pace,
     stop: AtomicBool,
     /// The number of acknowledged writes.
     done: AtomicU64,
@@ -93,13 +102,13 @@ impl Load {
     pub(crate) fn start(
         endpoints: Vec<Endpoint>,
         recorder: Arc<Recorder>,
-        intensity: Intensity,
+        pace: Pace,
         rng: &mut Rng,
     ) -> Self {
         let shared = Arc::new(Shared {
             endpoints,
             recorder,
-            intensity,
+            pace,
             stop: AtomicBool::new(false),
             done: AtomicU64::new(0),
             invoked: AtomicU64::new(0),
@@ -176,15 +185,18 @@ impl Load {
         }
     }
 
-    /// Waits until every watcher has reached the revision `through`, and returns their events.
-    pub(crate) async fn watched(mut self, through: u64) -> Vec<Watched> {
-        self.goal.send_replace(Some(through));
-        // This watch is a whole run behind when it requests progress.
+    /// Starts a watch that is a whole run behind when it requests progress.
+    pub(crate) fn start_late_watch(&mut self) {
         let name = "late gRPC watch".to_owned();
         let shared = Arc::clone(&self.shared);
         self.watchers.spawn(grpc_watch::follow(name, shared, "", self.goal.subscribe()));
+    }
+
+    /// Waits until every watcher has reached the revision `through`, and returns their events.
+    pub(crate) async fn watched(mut self, through: u64) -> Vec<Watched> {
+        self.goal.send_replace(Some(through));
         let mut all = Vec::new();
-        let deadline = Instant::now() + member::WAIT_TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT;
         while let Some(watched) = timeout_at(deadline, self.watchers.join_next())
             .await
             .expect("the watchers reach the final revision")
@@ -196,6 +208,10 @@ impl Load {
 }
 
 impl Shared {
+    async fn think(&self, full: Duration) {
+        (self.pace)(full).await;
+    }
+
     fn is_over(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }

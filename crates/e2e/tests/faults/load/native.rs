@@ -7,10 +7,10 @@ use sim::history::Outcome;
 use sim::linearizability::kv::{Op, Ret};
 use sim::watch::Event;
 
+use super::Completion;
+use super::endpoint::Endpoint;
 use super::http::send;
 use super::registers::{LastReads, OpResult};
-use crate::cluster::Endpoint;
-use crate::record::Completion;
 
 /// Executes an operation and returns its result.
 pub(super) async fn execute(endpoint: &Endpoint, op: &Op, last_reads: &LastReads) -> OpResult {

@@ -11,8 +11,7 @@ use sim::elections::{LeaderState, Observed};
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
-use super::watchers::{IDLE_TIMEOUT, STREAM_TIMEOUT, next, open};
-use crate::member::POLL_INTERVAL;
+use super::watchers::{IDLE_TIMEOUT, RECONNECT_DELAY, STREAM_TIMEOUT, next, open};
 
 /// Interval of the check for the end of the run.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,7 +39,7 @@ impl Observer {
     pub(super) async fn run(mut self) {
         while !self.shared.is_over() {
             self.observe().await;
-            sleep(POLL_INTERVAL).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 

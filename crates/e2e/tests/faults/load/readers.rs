@@ -9,14 +9,13 @@ use reqwest::Method;
 use serde_json::Value;
 use sim::Rng;
 use sim::serializable::{Keys, Read};
-use tokio::time::sleep;
 
+use super::endpoint::Endpoint;
 use super::etcd::{EtcdClient, Transport, number, prefix_range};
 use super::http::{CallResult, send};
 use super::native::path;
 use super::registers::{GENERATION, REGISTERS};
 use super::{Shared, etcd_kv};
-use crate::cluster::Endpoint;
 
 /// Think time between two reads.
 const THINK_DELAY: Duration = Duration::from_millis(25);
@@ -45,7 +44,7 @@ impl Reader {
                 Keys::Prefix(format!("r/{generation}/"))
             };
             self.read(&endpoint, keys).await;
-            sleep(self.shared.intensity.pause(THINK_DELAY)).await;
+            self.shared.think(THINK_DELAY).await;
         }
     }
 

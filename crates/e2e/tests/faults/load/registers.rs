@@ -10,13 +10,13 @@ use std::time::Duration;
 use sim::Rng;
 use sim::history::Outcome;
 use sim::linearizability::kv::{Op, Ret};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+use super::Completion;
 use super::coverage::GrpcCall;
+use super::endpoint::{CLIENT_TIMEOUT, Endpoint};
 use super::etcd::{EtcdClient, Transport};
 use super::{Shared, etcd_kv, native};
-use crate::cluster::{CLIENT_TIMEOUT, Endpoint};
-use crate::record::Completion;
 
 /// Number of keys in use at a time, in addition to one pair.
 pub(super) const REGISTERS: u64 = 3;
@@ -74,7 +74,7 @@ impl Writer {
                 self.shared.done();
             }
             self.shared.recorder.end(call, ended);
-            sleep(self.shared.intensity.pause(THINK_DELAY)).await;
+            self.shared.think(THINK_DELAY).await;
         }
     }
 

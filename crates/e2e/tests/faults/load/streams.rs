@@ -6,10 +6,9 @@ use sim::watch::{Event, Watched};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::endpoint::Endpoint;
 use super::etcd::{int, number, prefix_range, text};
-use super::watchers::{STREAM_TIMEOUT, has_reached, next_chunk, open};
-use crate::cluster::Endpoint;
-use crate::member::POLL_INTERVAL;
+use super::watchers::{RECONNECT_DELAY, STREAM_TIMEOUT, has_reached, next_chunk, open};
 
 /// Like [`super::watchers::follow`]. All events of a revision arrive in one message, so a complete
 /// message completes its revision.
@@ -26,7 +25,7 @@ pub(super) async fn follow(
         if has_reached(&watched, &goal) {
             break;
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(RECONNECT_DELAY).await;
     }
     watched
 }

@@ -12,10 +12,10 @@ use sim::history::Outcome;
 use sim::linearizability::lock::Ret;
 use tokio::time::timeout;
 
+use super::endpoint::Endpoint;
 use super::etcd::{self, CallError, EtcdClient, Transport, blob, number};
 use super::http::send;
 use super::keepalive::KeepAlive;
-use crate::cluster::Endpoint;
 
 /// Lease TTL, after which an abandoned lock is released.
 pub(super) const TTL_SECONDS: u64 = 2;

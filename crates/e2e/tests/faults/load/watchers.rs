@@ -6,14 +6,16 @@ use client::http::{Event as SseEvent, EventParser};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
 use sim::watch::{Event, Watched};
+use simulator::http::execute;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Endpoint;
-use crate::member::POLL_INTERVAL;
+use super::endpoint::Endpoint;
 
 /// A stream that is idle for this long is abandoned for another member's.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay between the end of a stream and the next attempt.
+pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// Longer than any run.
 pub(super) const STREAM_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -23,18 +25,29 @@ pub(crate) async fn follow(
     name: String,
     endpoints: Vec<Endpoint>,
     prefix: &str,
+    goal: watch::Receiver<Option<u64>>,
+) -> Watched {
+    follow_and_report(name, endpoints, prefix, goal, &mut |_revision| ()).await
+}
+
+/// Like [`follow`], but calls `report` with each revision up to which the events are complete.
+pub(crate) async fn follow_and_report(
+    name: String,
+    endpoints: Vec<Endpoint>,
+    prefix: &str,
     mut goal: watch::Receiver<Option<u64>>,
+    report: &mut impl FnMut(u64),
 ) -> Watched {
     let mut watched =
         Watched { name, prefix: prefix.to_owned(), from: 1, through: 0, events: Vec::new() };
     for endpoint in endpoints.iter().cycle() {
         // The events of an incomplete revision are sent again.
         watched.events.retain(|event| event.revision <= watched.through);
-        read(endpoint, &mut watched, &mut goal).await;
+        read(endpoint, &mut watched, &mut goal, report).await;
         if has_reached(&watched, &goal) {
             break;
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(RECONNECT_DELAY).await;
     }
     watched
 }
@@ -44,7 +57,12 @@ pub(super) fn has_reached(watched: &Watched, goal: &watch::Receiver<Option<u64>>
 }
 
 /// Reads one stream until it ends or the goal is reached.
-async fn read(endpoint: &Endpoint, watched: &mut Watched, goal: &mut watch::Receiver<Option<u64>>) {
+async fn read(
+    endpoint: &Endpoint,
+    watched: &mut Watched,
+    goal: &mut watch::Receiver<Option<u64>>,
+    report: &mut impl FnMut(u64),
+) {
     let path = format!("/v1/watch?prefix={}&from_revision={}", watched.prefix, watched.from);
     let mut request = endpoint.request(Method::GET, &path).timeout(STREAM_TIMEOUT);
     if watched.through > 0 {
@@ -57,13 +75,16 @@ async fn read(endpoint: &Endpoint, watched: &mut Watched, goal: &mut watch::Rece
         parser.push(&chunk);
         while let Some(message) = parser.take().expect("the stream is valid SSE") {
             record_event(watched, &message);
+            if !message.id.is_empty() {
+                report(watched.through);
+            }
         }
     }
 }
 
 /// Opens a stream. Returns `None` on an error or a timeout.
 pub(super) async fn open(request: RequestBuilder) -> Option<Response> {
-    let Ok(Ok(stream)) = timeout(IDLE_TIMEOUT, request.send()).await else { return None };
+    let Ok(Ok(stream)) = timeout(IDLE_TIMEOUT, execute(request)).await else { return None };
     stream.status().is_success().then_some(stream)
 }
 

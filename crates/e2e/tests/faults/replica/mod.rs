@@ -29,11 +29,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::checker::check_history;
 use crate::cluster::{Cluster, Endpoint};
+use crate::evidence::Evidence;
 use crate::load::Intensity;
 use crate::member::{Location, WAIT_TIMEOUT};
 use crate::nemesis::Fault;
 use crate::network::{Kind, MEMBERS, around};
-use crate::record::{Evidence, Record, Recorder};
+use crate::record::{Record, Recorder};
 use call::{position, send};
 use load::{Load, status};
 use record::{ClientHistory, Position};

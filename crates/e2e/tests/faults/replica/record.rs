@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::Serialize;
 use sim::watch::Event;
 
-use crate::record::lines;
+use crate::evidence::lines;
 
 /// The position of an entry in the log of a replication group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -32,10 +32,11 @@ use tokio::time::sleep;
 
 use crate::broker;
 use crate::cluster::Cluster;
+use crate::evidence::Evidence;
 use crate::load::Intensity;
 use crate::nemesis;
 use crate::network::MEMBERS;
-use crate::record::{Evidence, Recorder};
+use crate::record::Recorder;
 use archives::Archive;
 use clients::{BULK_TOPIC, COMPACTED_TOPIC, Clients};
 use deployment::{GATEWAY, Service};
