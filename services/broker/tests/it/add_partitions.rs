@@ -166,25 +166,28 @@ async fn remapped_idempotent_producer_continues_with_new_epoch() {
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn added_partitions_are_streamed_by_every_broker() {
-    let cluster = Cluster::start().await;
-    let spec = |partitions: u32| json!({ "partitions": partitions, "replicas": 1 });
-    cluster.put(0, "/v1/topics/t", spec(1)).await;
-    let mut streams = Vec::new();
-    for node in 0..3 {
-        streams.push(SseStream::open(cluster.request(node, Method::GET, MESSAGES)).await);
-    }
-    cluster.put(0, "/v1/topics/t", spec(4)).await;
-    for _ in 0..8 {
-        assert_eq!(cluster.send(0, MESSAGES, "x").await.status(), 201);
-    }
-    let page = cluster.get(0, &format!("{MESSAGES}?from=earliest")).await;
-    let mut stored: Vec<_> = page["messages"].as_array().unwrap().iter().map(position).collect();
-    stored.sort_unstable();
-    assert!(stored.iter().any(|position| position.0 > 0), "{stored:?}");
-    for stream in &mut streams {
-        assert_eq!(positions(stream, 8).await, stored);
-    }
-    cluster.stop().await;
+#[test]
+fn added_partitions_are_streamed_by_every_broker() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        let spec = |partitions: u32| json!({ "partitions": partitions, "replicas": 1 });
+        cluster.put(0, "/v1/topics/t", spec(1)).await;
+        let mut streams = Vec::new();
+        for node in 0..3 {
+            streams.push(SseStream::open(cluster.request(node, Method::GET, MESSAGES)).await);
+        }
+        cluster.put(0, "/v1/topics/t", spec(4)).await;
+        for _ in 0..8 {
+            assert_eq!(cluster.send(0, MESSAGES, "x").await.status(), 201);
+        }
+        let page = cluster.get(0, &format!("{MESSAGES}?from=earliest")).await;
+        let mut stored: Vec<_> =
+            page["messages"].as_array().unwrap().iter().map(position).collect();
+        stored.sort_unstable();
+        assert!(stored.iter().any(|position| position.0 > 0), "{stored:?}");
+        for stream in &mut streams {
+            assert_eq!(positions(stream, 8).await, stored);
+        }
+        cluster.stop().await;
+    });
 }

@@ -3,10 +3,11 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 use telemetry::metrics::Format;
-use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, send_idempotent};
+use crate::cluster_fixture::Cluster;
 use crate::compaction::{accepted_bytes, metric};
+use crate::poll::eventually;
+use crate::requests::{SendRequest as _, send_idempotent};
 use crate::server::Broker;
 
 const TOPIC: &str = "/v1/topics/t";
@@ -84,42 +85,44 @@ async fn until_replica_is_clean(cluster: &Cluster, node: usize, last_round: u64)
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn follower_gets_rewritten_spans_with_snapshot_and_applies_later_passes() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, TOPIC, compacted_topic()).await;
-    let leader = cluster.leader_of_topic(0, "t").await;
-    let follower = (leader + 1) % 3;
-    let mut round = 0;
-    publish_round(&cluster, leader, round).await;
-    until_replica_is_clean(&cluster, follower, round).await;
-
-    cluster.nodes[follower].kill().await;
-    // The released entries must include some that the follower lacks.
-    let released_bytes = accepted_bytes(&cluster, leader).await + 5_000_000;
-    while metric(&cluster, leader, "storage_live_bytes").await + released_bytes
-        > accepted_bytes(&cluster, leader).await
-    {
-        round += 1;
-        assert!(round < MAX_ROUNDS, "the leader does not compact its log");
+#[test]
+fn follower_gets_rewritten_spans_with_snapshot_and_applies_later_passes() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, TOPIC, compacted_topic()).await;
+        let leader = cluster.leader_of_topic(0, "t").await;
+        let follower = (leader + 1) % 3;
+        let mut round = 0;
         publish_round(&cluster, leader, round).await;
-    }
+        until_replica_is_clean(&cluster, follower, round).await;
 
-    cluster.nodes[follower].start().await;
-    round += 1;
-    publish_round(&cluster, leader, round).await;
-    until_replica_is_clean(&cluster, follower, round).await;
-    assert!(has_received_snapshot(&cluster, follower).await);
+        cluster.nodes[follower].kill().await;
+        // The released entries must include some that the follower lacks.
+        let released_bytes = accepted_bytes(&cluster, leader).await + 5_000_000;
+        while metric(&cluster, leader, "storage_live_bytes").await + released_bytes
+            > accepted_bytes(&cluster, leader).await
+        {
+            round += 1;
+            assert!(round < MAX_ROUNDS, "the leader does not compact its log");
+            publish_round(&cluster, leader, round).await;
+        }
 
-    cluster.nodes[leader].kill().await;
-    round += 1;
-    publish_round(&cluster, follower, round).await;
-    until_replica_is_clean(&cluster, follower, round).await;
-    cluster.stop().await;
+        cluster.nodes[follower].start().await;
+        round += 1;
+        publish_round(&cluster, leader, round).await;
+        until_replica_is_clean(&cluster, follower, round).await;
+        assert!(has_received_snapshot(&cluster, follower).await);
+
+        cluster.nodes[leader].kill().await;
+        round += 1;
+        publish_round(&cluster, follower, round).await;
+        until_replica_is_clean(&cluster, follower, round).await;
+        cluster.stop().await;
+    });
 }
 
 async fn has_received_snapshot(cluster: &Cluster, node: usize) -> bool {
-    let metrics = cluster.request(node, Method::GET, "/metrics").send().await.unwrap();
+    let metrics = cluster.request(node, Method::GET, "/metrics").send_once().await.unwrap();
     let metrics = metrics.text().await.unwrap();
     metrics
         .lines()

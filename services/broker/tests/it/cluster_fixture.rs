@@ -1,267 +1,79 @@
-//! A cluster of brokers in the test's process, each a real server with its own data directory.
+//! A cluster of brokers in the test's process.
+//!
+//! A cluster is simulated, unless its test needs TLS, real files, another program or the span recorder.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::time::Duration;
 
 use broker::{Config, InitialState};
-use chassis::Context;
-use chassis::clock::Clock;
 use chassis::config::PeerTls;
-use chassis::testing::Running;
-use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
+use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
-use tempfile::TempDir;
-use testkit::{Link, Relay, eventually, free_address};
+use simulator::{Link, World};
+use tempfile::{TempDir, tempdir};
 
+use crate::cluster_node::Node;
+use crate::poll::eventually;
+use crate::requests::{SendRequest as _, send_idempotent};
 use crate::server::read;
-
-/// Long enough that a stalled thread or disk causes no election. The peers of a killed broker do not
-/// wait for it, because their connections are refused.
-const ELECTION_MS: u64 = 4_000;
-
-/// Sends requests as a client of a cluster must.
-pub(crate) trait SendWhenAvailable {
-    /// Sends the request, and retries after a 503. That status means that the request was not
-    /// applied, for example because an election has outlasted it.
-    async fn send_when_available(self) -> Response;
-}
-
-impl SendWhenAvailable for RequestBuilder {
-    async fn send_when_available(self) -> Response {
-        eventually("the response is not a 503", async || {
-            let response = self.try_clone().unwrap().send().await.unwrap();
-            match response.status() {
-                StatusCode::SERVICE_UNAVAILABLE => Err(response.text().await.unwrap()),
-                _ => Ok(response),
-            }
-        })
-        .await
-    }
-}
 
 /// A running cluster. Methods address a broker by its index in `nodes`.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
+    world: Option<World>,
     client: Client,
-}
-
-pub(crate) struct Node {
-    pub(crate) name: String,
-    listen: SocketAddr,
-    pub(crate) peer_listen: SocketAddr,
-    peer_tls: Option<PeerTls>,
-    /// The relay through which the other brokers reach this one, if any.
-    relay: Option<Relay>,
-    /// The broker's clock, which a test can skew.
-    pub(crate) clock: Clock,
-    pub(crate) dir: TempDir,
-    peers: BTreeMap<String, String>,
-    state: InitialState,
-    /// Overrides the default test settings.
-    configure: fn(&mut Config),
-    /// Settings that `Config` has no field for.
-    settings: Option<Value>,
-    running: Option<Running<Config>>,
-}
-
-impl Node {
-    fn new(number: usize) -> Self {
-        Self {
-            name: format!("b{number}"),
-            listen: free_address(),
-            peer_listen: free_address(),
-            peer_tls: None,
-            relay: None,
-            clock: Clock::shifted(),
-            dir: tempfile::tempdir().unwrap(),
-            peers: BTreeMap::new(),
-            state: InitialState::New,
-            configure: |_| (),
-            settings: None,
-            running: None,
-        }
-    }
-
-    fn peer_url(&self) -> String {
-        match &self.relay {
-            Some(relay) => relay.url.clone(),
-            None if self.peer_tls.is_some() => format!("https://{}", self.peer_listen),
-            None => format!("http://{}", self.peer_listen),
-        }
-    }
-
-    /// Makes the broker look frozen to its peers. Their connections stay open.
-    pub(crate) fn pause_peer_traffic(&self) {
-        self.set_peer_traffic(Link::Paused);
-    }
-
-    /// Changes the state of the connections that other brokers have dialed to this one.
-    pub(crate) fn set_peer_traffic(&self, link: Link) {
-        self.relay.as_ref().unwrap().set(link);
-    }
-
-    pub(crate) fn context(&self) -> &Context<Config> {
-        &self.running.as_ref().unwrap().context
-    }
-
-    /// Makes the disk probe fail, or work again. A dangling link fails also for root.
-    pub(crate) fn set_disk_broken(&self, is_broken: bool) {
-        let probe = self.dir.path().join("disk-probe");
-        let link = self.dir.path().join("link");
-        if is_broken {
-            std::os::unix::fs::symlink("missing/file", &link).unwrap();
-            std::fs::rename(link, probe).unwrap();
-        } else {
-            std::fs::remove_file(probe).unwrap();
-        }
-    }
-
-    pub(crate) fn is_running(&self) -> bool {
-        self.running.is_some()
-    }
-
-    /// Replaces the settings with which the broker starts next.
-    pub(crate) fn reconfigure(&mut self, configure: fn(&mut Config)) {
-        self.configure = configure;
-    }
-
-    pub(crate) fn config(&self) -> Config {
-        let mut config = Config::default();
-        config.base.node.clone_from(&self.name);
-        config.base.listen = self.listen;
-        config.base.peer_listen = self.peer_listen;
-        config.base.peer_tls = self.peer_tls.clone().unwrap_or_default();
-        config.base.data_dir = self.dir.path().to_owned();
-        config.cluster.members.initial_peers.clone_from(&self.peers);
-        config.cluster.members.initial_state = self.state;
-        config.cluster.members.election_ms = ELECTION_MS;
-        config.cluster.settle_seconds = 0;
-        (self.configure)(&mut config);
-        config
-    }
-
-    pub(crate) async fn start(&mut self) {
-        self.start_with(false).await;
-    }
-
-    async fn start_with(&mut self, force_new_cluster: bool) {
-        let mut options = chassis::testing::Options::of::<Config>();
-        options.clock = self.clock.clone();
-        options.use_configured_addresses = true;
-        options.extensions.force_new_cluster = force_new_cluster;
-        if let Some(settings) = &self.settings {
-            options.extensions = options.extensions.with_service(settings);
-        }
-        let running = chassis::testing::start_with(self.config(), options, broker::start).await;
-        self.running = Some(running.unwrap());
-    }
-
-    /// Starts the broker with `force_new_cluster`.
-    pub(crate) async fn start_forced(&mut self) {
-        self.start_with(true).await;
-    }
-
-    /// Waits until the broker stops by itself, and returns the reason.
-    pub(crate) async fn failure(&mut self) -> String {
-        let mut running = self.running.take().unwrap();
-        let reason = tokio::time::timeout(Duration::from_secs(60), running.failed()).await;
-        running.abort().await;
-        reason.unwrap()
-    }
-
-    /// Stops the broker gracefully.
-    pub(crate) async fn stop(&mut self) {
-        self.running.take().unwrap().stop().await;
-    }
-
-    /// Closes the broker's connections and stops it without draining.
-    pub(crate) async fn kill(&mut self) {
-        self.running.take().unwrap().abort().await;
-    }
 }
 
 impl Cluster {
     /// Starts three brokers and waits until each reports all of them as up.
-    pub(crate) async fn start() -> Self {
-        Self::start_of((1..=3).map(Node::new).collect()).await
+    pub(crate) async fn start(world: &World) -> Self {
+        Self::start_sized(world, 3).await
+    }
+
+    /// Starts `count` brokers.
+    pub(crate) async fn start_sized(world: &World, count: usize) -> Self {
+        Self::start_simulated(world, count, |_| ()).await
     }
 
     /// Starts three brokers with settings adjusted by `configure`.
-    pub(crate) async fn start_with(configure: fn(&mut Config)) -> Self {
-        let node = |number| Node { configure, ..Node::new(number) };
-        Self::start_of((1..=3).map(node).collect()).await
+    pub(crate) async fn start_with(world: &World, configure: fn(&mut Config)) -> Self {
+        Self::start_simulated(world, 3, |node| node.configure = configure).await
     }
 
-    /// Starts three brokers with settings that `Config` has no field for.
-    pub(crate) async fn start_with_settings(settings: &Value) -> Self {
-        let node = |number| Node { settings: Some(settings.clone()), ..Node::new(number) };
-        Self::start_of((1..=3).map(node).collect()).await
+    /// Starts `count` brokers with settings that `Config` has no field for.
+    pub(crate) async fn start_with_settings(world: &World, count: usize, settings: &Value) -> Self {
+        Self::start_simulated(world, count, |node| node.settings = Some(settings.clone())).await
     }
 
-    /// Like [`start_with_settings`](Self::start_with_settings), for `count` brokers behind relays.
-    pub(crate) async fn start_behind_relays(count: usize, settings: &Value) -> Self {
-        let mut nodes: Vec<_> = (1..=count).map(Node::new).collect();
-        for node in &mut nodes {
-            node.settings = Some(settings.clone());
-            node.relay = Some(Relay::start(Some(&node.peer_listen.to_string())).await);
-        }
-        Self::start_of(nodes).await
+    async fn start_simulated(world: &World, count: usize, prepare: impl Fn(&mut Node)) -> Self {
+        let mut nodes: Vec<_> = (1..=count).map(|number| Node::simulated(world, number)).collect();
+        nodes.iter_mut().for_each(prepare);
+        Self::start_of(nodes, Some(world.clone())).await
     }
 
-    /// Like [`start_with_settings`](Self::start_with_settings), with mutual TLS between the brokers.
+    /// Starts three brokers with real sockets and data directories.
+    pub(crate) async fn start_real() -> Self {
+        Self::start_of(three_real_nodes(), None).await
+    }
+
+    /// Starts three real brokers with mutual TLS, and with settings that `Config` has no field for.
     pub(crate) async fn start_with_peer_tls(peer_tls: &PeerTls, settings: &Value) -> Self {
-        let mut nodes: Vec<_> = (1..=3).map(Node::new).collect();
+        let mut nodes = three_real_nodes();
         for node in &mut nodes {
             node.settings = Some(settings.clone());
             node.peer_tls = Some(peer_tls.clone());
         }
-        Self::start_of(nodes).await
+        Self::start_of(nodes, None).await
     }
 
-    /// Starts five brokers, so that the catalog survives the loss of two.
-    pub(crate) async fn start_five() -> Self {
-        Self::start_of((1..=5).map(Node::new).collect()).await
-    }
-
-    /// Stops all brokers and restarts them at new peer addresses. Returns the new URLs by name.
-    pub(crate) async fn change_peer_addresses(&mut self) -> BTreeMap<String, String> {
-        for node in &mut self.nodes {
-            node.kill().await;
-            node.peer_listen = free_address();
-        }
-        let peers: BTreeMap<_, _> =
-            self.nodes.iter().map(|node| (node.name.clone(), node.peer_url())).collect();
-        for node in &mut self.nodes {
-            node.peers.clone_from(&peers);
-            node.start().await;
-        }
-        peers
-    }
-
-    /// Starts four brokers, so that one of them has no replica of a given partition. Each is behind
-    /// a relay.
-    pub(crate) async fn start_four() -> Self {
-        let mut nodes: Vec<_> = (1..=4).map(Node::new).collect();
-        for node in &mut nodes {
-            node.relay = Some(Relay::start(Some(&node.peer_listen.to_string())).await);
-        }
-        Self::start_of(nodes).await
-    }
-
-    /// Starts one broker on an existing data directory. Others can join it.
+    /// Starts one real broker on an existing data directory. Others can join it.
     pub(crate) async fn start_alone_in(dir: TempDir) -> Self {
-        Self::start_of(vec![Node { dir, ..Node::new(1) }]).await
+        Self::start_of(vec![Node::real(1, dir)], None).await
     }
 
-    async fn start_of(mut nodes: Vec<Node>) -> Self {
-        let peers: BTreeMap<_, _> =
-            nodes.iter().map(|node| (node.name.clone(), node.peer_url())).collect();
-        for node in &mut nodes {
-            node.peers.clone_from(&peers);
-        }
-        futures_util::future::join_all(nodes.iter_mut().map(Node::start)).await;
-        let cluster = Self { nodes, client: Client::new() };
+    async fn start_of(nodes: Vec<Node>, world: Option<World>) -> Self {
+        let mut cluster = Self { nodes, world, client: Client::new() };
+        cluster.share_peer_urls();
+        futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
         let count = cluster.nodes.len();
         for node in 0..count {
             cluster.until(node, "/v1/cluster", |view| all_up(view, count)).await;
@@ -272,6 +84,29 @@ impl Cluster {
         cluster
     }
 
+    /// Gives each broker the peer URLs of all, and returns them by name.
+    fn share_peer_urls(&mut self) -> BTreeMap<String, String> {
+        let peers: BTreeMap<_, _> =
+            self.nodes.iter().map(|node| (node.name.clone(), node.peer_url())).collect();
+        for node in &mut self.nodes {
+            node.peers.clone_from(&peers);
+        }
+        peers
+    }
+
+    /// Stops all brokers and restarts them at new peer addresses. Returns the new URLs by name.
+    pub(crate) async fn change_peer_addresses(&mut self) -> BTreeMap<String, String> {
+        for node in &mut self.nodes {
+            node.kill().await;
+            node.peer_listen = node.machine().address(node.peer_listen.port() + 1);
+        }
+        let peers = self.share_peer_urls();
+        for node in &mut self.nodes {
+            node.start().await;
+        }
+        peers
+    }
+
     /// Adds a new broker to the cluster and starts it.
     pub(crate) async fn join(&mut self) {
         self.join_with(self.nodes[0].configure).await;
@@ -279,7 +114,11 @@ impl Cluster {
 
     /// Like [`join`](Self::join), with settings adjusted by `configure`.
     pub(crate) async fn join_with(&mut self, configure: fn(&mut Config)) {
-        let mut node = Node::new(self.nodes.len() + 1);
+        let number = self.nodes.len() + 1;
+        let mut node = match &self.world {
+            Some(world) => Node::simulated(world, number),
+            None => Node::real(number, tempdir().unwrap()),
+        };
         let spec = json!({ "name": node.name, "peer_url": node.peer_url() });
         self.post(0, "/v1/cluster/members", spec).await;
         node.peers.clone_from(&self.nodes[0].peers);
@@ -291,11 +130,21 @@ impl Cluster {
         self.nodes.push(node);
     }
 
-    pub(crate) async fn stop(mut self) {
-        for node in &mut self.nodes {
-            if let Some(running) = node.running.take() {
-                running.stop().await;
+    /// Changes the simulated links between all brokers. `up` leads from each broker to those with a
+    /// higher index, and `down` leads back.
+    pub(crate) fn set_links(&self, up: Link, down: Link) {
+        let world = self.world.as_ref().unwrap();
+        for (index, lower) in self.nodes.iter().enumerate() {
+            for higher in &self.nodes[index + 1..] {
+                world.set_link(lower.machine(), higher.machine(), up);
+                world.set_link(higher.machine(), lower.machine(), down);
             }
+        }
+    }
+
+    pub(crate) async fn stop(mut self) {
+        for node in self.nodes.iter_mut().filter(|node| node.is_running()) {
+            node.stop().await;
         }
     }
 
@@ -332,8 +181,7 @@ impl Cluster {
     /// Polls `GET path` until it succeeds with a body that `matches`.
     pub(crate) async fn until(&self, node: usize, path: &str, matches: impl Fn(&Value) -> bool) {
         eventually(&format!("GET {path} matches"), async || {
-            let response = self.request(node, Method::GET, path).send().await;
-            let response = response.map_err(|error| error.to_string())?;
+            let response = self.request(node, Method::GET, path).send_once().await?;
             let is_success = response.status().is_success();
             let body: Value = response.json().await.unwrap();
             if is_success && matches(&body) { Ok(()) } else { Err(body.to_string()) }
@@ -344,7 +192,8 @@ impl Cluster {
     /// Polls `/readyz?verbose` until it contains `text`. The broker must stay ready meanwhile.
     pub(crate) async fn until_ready(&self, node: usize, text: &str) {
         eventually(&format!("/readyz reports {text}"), async || {
-            let response = self.request(node, Method::GET, "/readyz?verbose").send().await.unwrap();
+            let response =
+                self.request(node, Method::GET, "/readyz?verbose").send_once().await.unwrap();
             assert_eq!(response.status(), 200);
             let body = response.text().await.unwrap();
             if body.contains(text) { Ok(()) } else { Err(body) }
@@ -379,16 +228,8 @@ impl Cluster {
     }
 }
 
-/// Sends a request that is safe to apply twice, and also retries after an unknown outcome (504).
-/// Asserts that it succeeds.
-pub(crate) async fn send_idempotent(request: RequestBuilder) -> Response {
-    let response = eventually("the outcome is known", async || {
-        let response = request.try_clone().unwrap().send_when_available().await;
-        (response.status() != StatusCode::GATEWAY_TIMEOUT).then_some(response)
-    })
-    .await;
-    assert!(response.status().is_success(), "{}", response.text().await.unwrap());
-    response
+fn three_real_nodes() -> Vec<Node> {
+    (1..=3).map(|number| Node::real(number, tempdir().unwrap())).collect()
 }
 
 /// Returns true if the cluster has `count` brokers and all are up.

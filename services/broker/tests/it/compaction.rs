@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use testkit::eventually;
 
 use crate::cluster_fixture::{Cluster, all_up};
+use crate::poll::eventually;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, data, problem, read};
 use crate::sse::subscribe;
 
@@ -119,7 +120,7 @@ async fn compacted_topic_rejects_keyless_messages_and_incompatible_settings() {
         ("plain", json!({ "compact_by_key": true })),
     ] {
         let path = format!("/v1/topics/{topic}");
-        let response = broker.request(Method::PUT, &path).json(&spec).send().await.unwrap();
+        let response = broker.request(Method::PUT, &path).json(&spec).send_once().await.unwrap();
         assert_eq!(problem(response, 409).await["code"], "conflict", "{topic}: {spec}");
     }
     let retention = json!({ "retention": { "seconds": 60 } });
@@ -148,59 +149,61 @@ async fn compacted_topic_deduplicates_retries() {
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn new_replica_has_newest_message_of_every_key() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, "/v1/topics/t", json!({ "compact_by_key": true })).await;
-    let padding = "x".repeat(250);
-    for batch in 0..14 {
-        // One key that is never updated, then updates of another. About half of the updates end up
-        // compacted.
-        let one = format!(r#"{{"key":"k{batch}","data":{batch}}}"#);
-        let lines =
-            (0..9_000).map(|number| format!(r#"{{"key":"hot","data":"{number}{padding}"}}"#));
-        for body in [one, lines.collect::<Vec<_>>().join("\n")] {
-            let request = cluster
-                .request(0, Method::POST, MESSAGES)
-                .header("content-type", "application/x-ndjson");
-            assert_eq!(request.body(body).send().await.unwrap().status(), 201);
+#[test]
+fn new_replica_has_newest_message_of_every_key() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/topics/t", json!({ "compact_by_key": true })).await;
+        let padding = "x".repeat(250);
+        for batch in 0..14 {
+            // One key that is never updated, then updates of another. About half of the updates end up
+            // compacted.
+            let one = format!(r#"{{"key":"k{batch}","data":{batch}}}"#);
+            let lines =
+                (0..9_000).map(|number| format!(r#"{{"key":"hot","data":"{number}{padding}"}}"#));
+            for body in [one, lines.collect::<Vec<_>>().join("\n")] {
+                let request = cluster
+                    .request(0, Method::POST, MESSAGES)
+                    .header("content-type", "application/x-ndjson");
+                assert_eq!(request.body(body).send_once().await.unwrap().status(), 201);
+            }
         }
-    }
 
-    // The last batch triggers the snapshot that omits the superseded messages.
-    for node in 0..3 {
-        until_log_is_compacted(&cluster, node).await;
-    }
-    cluster.join().await;
-    cluster.until(3, "/v1/cluster", |view| all_up(view, 4)).await;
-    cluster.post(3, "/v1/cluster/members/b1/drain", json!({})).await;
-    cluster
-        .until(3, "/v1/topics/t", |topic| {
-            let replicas = topic["placement"][0]["replicas"].as_array().unwrap();
-            replicas.iter().any(|replica| replica == "b4")
-                && !replicas.iter().any(|replica| replica == "b1")
+        // The last batch triggers the snapshot that omits the superseded messages.
+        for node in 0..3 {
+            until_log_is_compacted(&cluster, node).await;
+        }
+        cluster.join().await;
+        cluster.until(3, "/v1/cluster", |view| all_up(view, 4)).await;
+        cluster.post(3, "/v1/cluster/members/b1/drain", json!({})).await;
+        cluster
+            .until(3, "/v1/topics/t", |topic| {
+                let replicas = topic["placement"][0]["replicas"].as_array().unwrap();
+                replicas.iter().any(|replica| replica == "b4")
+                    && !replicas.iter().any(|replica| replica == "b1")
+            })
+            .await;
+        for batch in 0..14 {
+            let page = cluster.get(3, &format!("{MESSAGES}?from={}&limit=1", batch * 9_001)).await;
+            assert_eq!(latest_values(&page), BTreeMap::from([(format!("k{batch}"), json!(batch))]));
+        }
+        // Superseded messages expire after a minute, so compare with what an old replica has now.
+        let first = format!("{MESSAGES}?from=earliest&limit=100");
+        eventually("the new replica has the messages of an old one", async || {
+            cluster.get(3, &first).await == cluster.get(1, &first).await
         })
         .await;
-    for batch in 0..14 {
-        let page = cluster.get(3, &format!("{MESSAGES}?from={}&limit=1", batch * 9_001)).await;
-        assert_eq!(latest_values(&page), BTreeMap::from([(format!("k{batch}"), json!(batch))]));
-    }
-    // Superseded messages expire after a minute, so compare with what an old replica has now.
-    let first = format!("{MESSAGES}?from=earliest&limit=100");
-    eventually("the new replica has the messages of an old one", async || {
-        cluster.get(3, &first).await == cluster.get(1, &first).await
-    })
-    .await;
-    // The new replica was built from a snapshot, which omits the compacted messages.
-    assert!(accepted_bytes(&cluster, 3).await + 5_000_000 < accepted_bytes(&cluster, 1).await);
-    cluster.stop().await;
+        // The new replica was built from a snapshot, which omits the compacted messages.
+        assert!(accepted_bytes(&cluster, 3).await + 5_000_000 < accepted_bytes(&cluster, 1).await);
+        cluster.stop().await;
+    });
 }
 
 async fn until_log_is_compacted(cluster: &Cluster, node: usize) {
     let compacted = async {
         let accepted = accepted_bytes(cluster, node).await;
         while metric(cluster, node, "storage_live_bytes").await + 5_000_000 >= accepted {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(60), compacted).await.expect("the log is compacted");
@@ -212,7 +215,7 @@ pub(crate) async fn accepted_bytes(cluster: &Cluster, node: usize) -> u64 {
 }
 
 pub(crate) async fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
-    let metrics = cluster.request(node, Method::GET, "/metrics").send().await.unwrap();
+    let metrics = cluster.request(node, Method::GET, "/metrics").send_once().await.unwrap();
     let metrics = metrics.text().await.unwrap();
     let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.unwrap().parse::<f64>().unwrap() as u64

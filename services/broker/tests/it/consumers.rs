@@ -7,7 +7,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use testkit::TIMEOUT;
 
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, send_idempotent};
+use crate::cluster_fixture::Cluster;
+use crate::requests::{SendRequest as _, send_idempotent};
 use crate::server::{Broker, data, problem};
 use crate::sse::SseStream;
 
@@ -145,7 +146,7 @@ async fn deleted_queue_ends_stream_with_reason() {
     assert_eq!(take(&mut stream, 1).await, [json!({ "reason": "queue-deleted" })]);
     assert_eq!(stream.next().await, None);
     for path in [stream_path(""), CONSUMERS.to_owned()] {
-        problem(broker.request(Method::GET, &path).send().await.unwrap(), 404).await;
+        problem(broker.request(Method::GET, &path).send_once().await.unwrap(), 404).await;
     }
     broker.stop().await;
 }
@@ -157,56 +158,63 @@ async fn invalid_stream_options_are_rejected() {
     for query in
         ["prefetch=0", "prefetch=10001", "ack_deadline_seconds=0", "exclusive=maybe", &long_name]
     {
-        problem(broker.request(Method::GET, &stream_path(query)).send().await.unwrap(), 400).await;
+        problem(broker.request(Method::GET, &stream_path(query)).send_once().await.unwrap(), 400)
+            .await;
     }
     assert_eq!(broker.get(CONSUMERS).await["consumers"], json!([]));
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn consumers_take_turns_on_brokers_without_replica() {
-    let cluster = Cluster::start().await;
-    create_queue(&cluster, 1).await;
-    let mut streams = Vec::new();
-    for node in 0..3 {
-        streams.push(open_on(&cluster, node, "prefetch=2").await);
-    }
-    let consumers = cluster.get(1, CONSUMERS).await["consumers"].take();
-    let brokers = consumers.as_array().unwrap().iter().map(|consumer| consumer["broker"].as_str());
-    assert_eq!(brokers.flatten().collect::<BTreeSet<_>>(), BTreeSet::from(["b1", "b2", "b3"]));
-    for body in ["a", "b", "c", "d", "e", "f"] {
-        cluster.send_retrying(0, MESSAGES, body).await;
-    }
-    let mut received = Vec::new();
-    for stream in &mut streams {
-        received.extend(take(stream, 2).await);
-    }
-    let mut bodies = data(&received);
-    bodies.sort_unstable();
-    assert_eq!(bodies, ["a", "b", "c", "d", "e", "f"]);
-    drop(streams);
-    cluster.stop().await;
+#[test]
+fn consumers_take_turns_on_brokers_without_replica() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        create_queue(&cluster, 1).await;
+        let mut streams = Vec::new();
+        for node in 0..3 {
+            streams.push(open_on(&cluster, node, "prefetch=2").await);
+        }
+        let consumers = cluster.get(1, CONSUMERS).await["consumers"].take();
+        let brokers =
+            consumers.as_array().unwrap().iter().map(|consumer| consumer["broker"].as_str());
+        assert_eq!(brokers.flatten().collect::<BTreeSet<_>>(), BTreeSet::from(["b1", "b2", "b3"]));
+        for body in ["a", "b", "c", "d", "e", "f"] {
+            cluster.send_retrying(0, MESSAGES, body).await;
+        }
+        let mut received = Vec::new();
+        for stream in &mut streams {
+            received.extend(take(stream, 2).await);
+        }
+        let mut bodies = data(&received);
+        bodies.sort_unstable();
+        assert_eq!(bodies, ["a", "b", "c", "d", "e", "f"]);
+        drop(streams);
+        cluster.stop().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exclusive_consumer_continues_after_leader_is_killed() {
-    let mut cluster = Cluster::start().await;
-    let leader = create_queue(&cluster, 3).await;
-    let [node, other] = [(leader + 1) % 3, (leader + 2) % 3];
-    let mut stream = open_on(&cluster, node, "prefetch=2&exclusive=true").await;
-    cluster.send_retrying(node, MESSAGES, "held").await;
-    take(&mut stream, 1).await;
-    cluster.nodes[leader].kill().await;
-    cluster.send_retrying(node, MESSAGES, "next").await;
-    cluster.until(other, CONSUMERS, |list| list["consumers"][0]["in_flight"] == 2).await;
-    let second = cluster.request(other, Method::GET, &stream_path("")).send_when_available().await;
-    problem(second, 409).await;
-    // The first message is redelivered only if its broker was too slow to reclaim it.
-    while data(&take(&mut stream, 1).await) != ["next"] {}
-    drop(stream);
-    let mut successor = open_on_when_free(&cluster, other).await;
-    drain(&cluster, other, &mut successor, &["held", "next"]).await;
-    cluster.stop().await;
+#[test]
+fn exclusive_consumer_continues_after_leader_is_killed() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        let leader = create_queue(&cluster, 3).await;
+        let [node, other] = [(leader + 1) % 3, (leader + 2) % 3];
+        let mut stream = open_on(&cluster, node, "prefetch=2&exclusive=true").await;
+        cluster.send_retrying(node, MESSAGES, "held").await;
+        take(&mut stream, 1).await;
+        cluster.nodes[leader].kill().await;
+        cluster.send_retrying(node, MESSAGES, "next").await;
+        cluster.until(other, CONSUMERS, |list| list["consumers"][0]["in_flight"] == 2).await;
+        let second =
+            cluster.request(other, Method::GET, &stream_path("")).send_when_available().await;
+        problem(second, 409).await;
+        // The first message is redelivered only if its broker was too slow to reclaim it.
+        while data(&take(&mut stream, 1).await) != ["next"] {}
+        drop(stream);
+        let mut successor = open_on_when_free(&cluster, other).await;
+        drain(&cluster, other, &mut successor, &["held", "next"]).await;
+        cluster.stop().await;
+    });
 }
 
 async fn open_on_when_free(cluster: &Cluster, node: usize) -> SseStream {
@@ -214,43 +222,47 @@ async fn open_on_when_free(cluster: &Cluster, node: usize) -> SseStream {
     open_on(cluster, node, "").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_return_when_broker_of_consumer_is_killed() {
-    // The consumer's broker is a follower first, and then the leader itself.
-    for offset in [1, 0] {
-        let mut cluster = Cluster::start().await;
-        let leader = create_queue(&cluster, 3).await;
-        let [victim, survivor] = [(leader + offset) % 3, (leader + 2) % 3];
-        let mut lost = open_on(&cluster, victim, "").await;
-        for body in ["a", "b"] {
-            cluster.send_retrying(survivor, MESSAGES, body).await;
+#[test]
+fn messages_return_when_broker_of_consumer_is_killed() {
+    simulator::test(async |world| {
+        // The consumer's broker is a follower first, and then the leader itself.
+        for offset in [1, 0] {
+            let mut cluster = Cluster::start(&world).await;
+            let leader = create_queue(&cluster, 3).await;
+            let [victim, survivor] = [(leader + offset) % 3, (leader + 2) % 3];
+            let mut lost = open_on(&cluster, victim, "").await;
+            for body in ["a", "b"] {
+                cluster.send_retrying(survivor, MESSAGES, body).await;
+            }
+            take(&mut lost, 2).await;
+            cluster.nodes[victim].kill().await;
+            let mut stream = open_on(&cluster, survivor, "").await;
+            drain(&cluster, survivor, &mut stream, &["a", "b"]).await;
+            cluster.until(survivor, QUEUE, |queue| queue["consumers"] == 1).await;
+            cluster.stop().await;
         }
-        take(&mut lost, 2).await;
-        cluster.nodes[victim].kill().await;
-        let mut stream = open_on(&cluster, survivor, "").await;
-        drain(&cluster, survivor, &mut stream, &["a", "b"]).await;
-        cluster.until(survivor, QUEUE, |queue| queue["consumers"] == 1).await;
-        cluster.stop().await;
-    }
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn consumers_move_away_from_stalled_leader() {
-    let mut cluster = Cluster::start_four().await;
-    let leader = create_queue(&cluster, 3).await;
-    let others: Vec<_> = (0..4).filter(|node| *node != leader).collect();
-    // Two of these brokers have a replica, and one has none.
-    let mut streams = Vec::new();
-    for node in &others {
-        streams.push(open_on(&cluster, *node, "prefetch=1").await);
-    }
-    cluster.nodes[leader].pause_peer_traffic();
-    for body in ["a", "b", "c"] {
-        cluster.send_retrying(others[0], MESSAGES, body).await;
-    }
-    for stream in &mut streams {
-        take(stream, 1).await;
-    }
-    cluster.nodes[leader].kill().await;
-    cluster.stop().await;
+#[test]
+fn consumers_move_away_from_stalled_leader() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start_sized(&world, 4).await;
+        let leader = create_queue(&cluster, 3).await;
+        let others: Vec<_> = (0..4).filter(|node| *node != leader).collect();
+        // Two of these brokers have a replica, and one has none.
+        let mut streams = Vec::new();
+        for node in &others {
+            streams.push(open_on(&cluster, *node, "prefetch=1").await);
+        }
+        cluster.nodes[leader].machine().pause();
+        for body in ["a", "b", "c"] {
+            cluster.send_retrying(others[0], MESSAGES, body).await;
+        }
+        for stream in &mut streams {
+            take(stream, 1).await;
+        }
+        cluster.nodes[leader].kill().await;
+        cluster.stop().await;
+    });
 }

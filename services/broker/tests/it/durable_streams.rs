@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use reqwest::{Client, Method, Response};
 use serde_json::Value;
-use testkit::{TIMEOUT, eventually};
+use testkit::TIMEOUT;
 
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, send_idempotent};
+use crate::cluster_fixture::Cluster;
+use crate::poll::eventually;
+use crate::requests::{SendRequest as _, send_idempotent};
 use crate::server::Broker;
 
 const OFFSET: &str = "stream-next-offset";
@@ -23,7 +25,7 @@ async fn send(
     let request = broker.request(method, path).body(body.to_owned());
     let request =
         headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-    request.send().await.unwrap()
+    request.send_once().await.unwrap()
 }
 
 async fn status(
@@ -133,7 +135,7 @@ async fn location_header_uses_request_authority() {
     url.set_host(Some("localhost")).unwrap();
     let client = Client::builder().http2_prior_knowledge().build().unwrap();
     let created =
-        client.put(url.clone()).header("content-type", "text/plain").send().await.unwrap();
+        client.put(url.clone()).header("content-type", "text/plain").send_once().await.unwrap();
     assert_eq!((created.status().as_u16(), header(&created, "location")), (201, url.as_str()));
 }
 
@@ -253,90 +255,94 @@ async fn events_until(response: &mut Response, expected: &str) -> String {
     text
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn any_broker_serves_any_stream_request() {
-    let cluster = Cluster::start().await;
-    let put = |node: usize, path: &str| {
-        cluster
-            .request(node, Method::PUT, path)
-            .header("content-type", "text/plain")
-            .send_when_available()
-    };
-    let post = |node: usize, path: &str, body: &str| {
-        let request =
-            cluster.request(node, Method::POST, path).header("content-type", "text/plain");
-        request.body(body.to_owned()).send_when_available()
-    };
-    for number in 0..12 {
-        let path = format!("/streams/chat/{number}");
-        assert_eq!(put(number % 3, &path).await.status(), 201);
-        // Creating the stream again through another broker finds the existing one.
-        assert_eq!(put((number + 1) % 3, &path).await.status(), 200);
-        for node in 0..3 {
-            assert_eq!(post(node, &path, &node.to_string()).await.status(), 204);
-        }
-        for node in 0..3 {
-            let read = cluster.request(node, Method::GET, &path).send_when_available().await;
-            assert_eq!(read.text().await.unwrap(), "012");
-        }
-    }
-    // A reader at one broker receives appends and the close that go through the others.
-    let path = "/streams/chat/0";
-    let mut live = cluster
-        .request(2, Method::GET, &format!("{path}?offset=-1&live=sse"))
-        .send_when_available()
-        .await;
-    events_until(&mut live, "data:012\n").await;
-    assert_eq!(post(1, path, "next").await.status(), 204);
-    events_until(&mut live, "data:next\n").await;
-    let closed = cluster
-        .request(0, Method::POST, path)
-        .header("stream-closed", "true")
-        .send_when_available()
-        .await;
-    assert_eq!(closed.status(), 204);
-    events_until(&mut live, "\"streamClosed\":true").await;
-    assert_eq!(live.chunk().await.unwrap(), None, "the connection ends with the stream");
-    let deleted = cluster.request(1, Method::DELETE, path).send_when_available().await;
-    assert_eq!(deleted.status(), 204);
-    for node in 0..3 {
-        let read = cluster.request(node, Method::GET, path).send_when_available().await;
-        assert_eq!(read.status(), 404);
-    }
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn broker_failure_loses_no_acknowledged_append() {
-    let mut cluster = Cluster::start().await;
-    let streams: Vec<_> = (0..8).map(|number| format!("/streams/s{number}")).collect();
-    for path in &streams {
-        let put = cluster.request(0, Method::PUT, path).header("content-type", "text/plain");
-        assert_eq!(put.send_when_available().await.status(), 201);
-    }
-    for turn in 0..10 {
-        if turn == 5 {
-            cluster.nodes[1].kill().await;
-        }
-        for path in &streams {
-            let node = if turn % 2 == 0 { 0 } else { 2 };
-            // The producer headers make it safe to retry after an unknown outcome.
-            let append = cluster
-                .request(node, Method::POST, path)
+#[test]
+fn any_broker_serves_any_stream_request() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        let put = |node: usize, path: &str| {
+            cluster
+                .request(node, Method::PUT, path)
                 .header("content-type", "text/plain")
-                .header("producer-id", "p")
-                .header("producer-epoch", "0")
-                .header("producer-seq", turn);
-            let status = send_idempotent(append.body(turn.to_string())).await.status().as_u16();
-            assert!(matches!(status, 200 | 204), "{path}: {status}");
+                .send_when_available()
+        };
+        let post = |node: usize, path: &str, body: &str| {
+            let request =
+                cluster.request(node, Method::POST, path).header("content-type", "text/plain");
+            request.body(body.to_owned()).send_when_available()
+        };
+        for number in 0..12 {
+            let path = format!("/streams/chat/{number}");
+            assert_eq!(put(number % 3, &path).await.status(), 201);
+            // Creating the stream again through another broker finds the existing one.
+            assert_eq!(put((number + 1) % 3, &path).await.status(), 200);
+            for node in 0..3 {
+                assert_eq!(post(node, &path, &node.to_string()).await.status(), 204);
+            }
+            for node in 0..3 {
+                let read = cluster.request(node, Method::GET, &path).send_when_available().await;
+                assert_eq!(read.text().await.unwrap(), "012");
+            }
         }
-    }
-    cluster.nodes[1].start().await;
-    for path in &streams {
+        // A reader at one broker receives appends and the close that go through the others.
+        let path = "/streams/chat/0";
+        let mut live = cluster
+            .request(2, Method::GET, &format!("{path}?offset=-1&live=sse"))
+            .send_when_available()
+            .await;
+        events_until(&mut live, "data:012\n").await;
+        assert_eq!(post(1, path, "next").await.status(), 204);
+        events_until(&mut live, "data:next\n").await;
+        let closed = cluster
+            .request(0, Method::POST, path)
+            .header("stream-closed", "true")
+            .send_when_available()
+            .await;
+        assert_eq!(closed.status(), 204);
+        events_until(&mut live, "\"streamClosed\":true").await;
+        assert_eq!(live.chunk().await.unwrap(), None, "the connection ends with the stream");
+        let deleted = cluster.request(1, Method::DELETE, path).send_when_available().await;
+        assert_eq!(deleted.status(), 204);
         for node in 0..3 {
             let read = cluster.request(node, Method::GET, path).send_when_available().await;
-            assert_eq!(read.text().await.unwrap(), "0123456789", "{path} at {node}");
+            assert_eq!(read.status(), 404);
         }
-    }
-    cluster.stop().await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn broker_failure_loses_no_acknowledged_append() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        let streams: Vec<_> = (0..8).map(|number| format!("/streams/s{number}")).collect();
+        for path in &streams {
+            let put = cluster.request(0, Method::PUT, path).header("content-type", "text/plain");
+            assert_eq!(put.send_when_available().await.status(), 201);
+        }
+        for turn in 0..10 {
+            if turn == 5 {
+                cluster.nodes[1].kill().await;
+            }
+            for path in &streams {
+                let node = if turn % 2 == 0 { 0 } else { 2 };
+                // The producer headers make it safe to retry after an unknown outcome.
+                let append = cluster
+                    .request(node, Method::POST, path)
+                    .header("content-type", "text/plain")
+                    .header("producer-id", "p")
+                    .header("producer-epoch", "0")
+                    .header("producer-seq", turn);
+                let status = send_idempotent(append.body(turn.to_string())).await.status().as_u16();
+                assert!(matches!(status, 200 | 204), "{path}: {status}");
+            }
+        }
+        cluster.nodes[1].start().await;
+        for path in &streams {
+            for node in 0..3 {
+                let read = cluster.request(node, Method::GET, path).send_when_available().await;
+                assert_eq!(read.text().await.unwrap(), "0123456789", "{path} at {node}");
+            }
+        }
+        cluster.stop().await;
+    });
 }

@@ -6,7 +6,8 @@ use futures_util::future::join_all;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
-use crate::cluster_fixture::{Cluster, send_idempotent};
+use crate::cluster_fixture::Cluster;
+use crate::requests::{SendRequest as _, send_idempotent};
 use crate::server::{Broker, data, problem, read};
 use crate::webhook_receiver::{Endpoint, OK};
 
@@ -21,7 +22,7 @@ const NDJSON: &str = "application/x-ndjson";
 
 async fn post_with_key(broker: &Broker, path: &str, body: &Value) -> Response {
     let request = broker.request(Method::POST, path).header(KEY_HEADER, KEY);
-    request.json(body).send().await.unwrap()
+    request.json(body).send_once().await.unwrap()
 }
 
 async fn succeed_with_key(broker: &Broker, path: &str, body: &Value) -> Value {
@@ -176,14 +177,14 @@ async fn retried_stream_append_is_stored_once() {
     let broker = Broker::start().await;
     let text = ("content-type", "text/plain");
     let create = broker.request(Method::PUT, "/streams/s").header("content-type", "text/plain");
-    assert_eq!(create.send().await.unwrap().status(), 201);
+    assert_eq!(create.send_once().await.unwrap().status(), 201);
     for (key, body) in [("1", "a"), ("2", "b"), ("1", "a"), ("3", "a")] {
         let response = broker.post_raw("/streams/s", &[text, (KEY_HEADER, key)], body).await;
         assert_eq!(response.status(), 204);
     }
     let broker = broker.restart().await;
     assert_eq!(broker.post_raw("/streams/s", &[text, (KEY_HEADER, "2")], "b").await.status(), 204);
-    let content = broker.request(Method::GET, "/streams/s").send().await.unwrap();
+    let content = broker.request(Method::GET, "/streams/s").send_once().await.unwrap();
     assert_eq!(content.text().await.unwrap(), "aba");
     broker.stop().await;
 }
@@ -212,61 +213,65 @@ async fn retried_sqs_send_and_purge_have_one_effect() {
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn retry_through_other_brokers_after_loss_of_leader_returns_first_result() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, QUEUE, json!({})).await;
-    let leader = cluster.leader_of(0, "q").await;
-    let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let post = async |cluster: &Cluster, node, path, body: Value| {
-        let request = cluster.request(node, Method::POST, path).header(KEY_HEADER, KEY);
-        read(send_idempotent(request.json(&body)).await).await
-    };
-    cluster.send_retrying(leader, "/v1/queues/q/messages", "old").await;
-    assert_eq!(post(&cluster, leader, QUEUE_PURGE, json!({})).await["removed"], 1);
-    let transfer = json!({ "queue": "q", "to": cluster.nodes[leader].name });
-    let transferred = post(&cluster, leader, "/v1/cluster/transfer", transfer.clone()).await;
+#[test]
+fn retry_through_other_brokers_after_loss_of_leader_returns_first_result() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, QUEUE, json!({})).await;
+        let leader = cluster.leader_of(0, "q").await;
+        let others = [(leader + 1) % 3, (leader + 2) % 3];
+        let post = async |cluster: &Cluster, node, path, body: Value| {
+            let request = cluster.request(node, Method::POST, path).header(KEY_HEADER, KEY);
+            read(send_idempotent(request.json(&body)).await).await
+        };
+        cluster.send_retrying(leader, "/v1/queues/q/messages", "old").await;
+        assert_eq!(post(&cluster, leader, QUEUE_PURGE, json!({})).await["removed"], 1);
+        let transfer = json!({ "queue": "q", "to": cluster.nodes[leader].name });
+        let transferred = post(&cluster, leader, "/v1/cluster/transfer", transfer.clone()).await;
 
-    cluster.nodes[leader].kill().await;
-    for node in others {
-        cluster.send_retrying(node, "/v1/queues/q/messages", &node.to_string()).await;
-        assert_eq!(post(&cluster, node, QUEUE_PURGE, json!({})).await["removed"], 1);
-        let retry = post(&cluster, node, "/v1/cluster/transfer", transfer.clone()).await;
-        assert_eq!(retry, transferred);
-    }
-    assert_eq!(cluster.get(others[0], QUEUE).await["stats"]["messages"], 2);
-    cluster.stop().await;
+        cluster.nodes[leader].kill().await;
+        for node in others {
+            cluster.send_retrying(node, "/v1/queues/q/messages", &node.to_string()).await;
+            assert_eq!(post(&cluster, node, QUEUE_PURGE, json!({})).await["removed"], 1);
+            let retry = post(&cluster, node, "/v1/cluster/transfer", transfer.clone()).await;
+            assert_eq!(retry, transferred);
+        }
+        assert_eq!(cluster.get(others[0], QUEUE).await["stats"]["messages"], 2);
+        cluster.stop().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn retry_of_interrupted_seek_moves_only_remaining_partitions() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, TOPIC, json!({ "partitions": 3, "replicas": 1 })).await;
-    cluster.put(0, SUBSCRIPTION, json!({})).await;
-    let groups = cluster.get(0, "/v1/cluster/groups").await;
-    let host_of = |partition: u32| {
-        let mut groups = groups["groups"].as_array().unwrap().iter();
-        let group = groups.find(|group| group["partition"] == partition).unwrap();
-        cluster.nodes.iter().position(|node| group["preferred"] == node.name.as_str()).unwrap()
-    };
-    let first_host = host_of(0);
-    let last_host = host_of(2);
-    assert_ne!(first_host, last_host);
-    let seek = cluster.request(first_host, Method::POST, &format!("{SUBSCRIPTION}/seek"));
-    let seek = seek.header(KEY_HEADER, KEY).json(&json!({ "to": "latest" }));
+#[test]
+fn retry_of_interrupted_seek_moves_only_remaining_partitions() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, TOPIC, json!({ "partitions": 3, "replicas": 1 })).await;
+        cluster.put(0, SUBSCRIPTION, json!({})).await;
+        let groups = cluster.get(0, "/v1/cluster/groups").await;
+        let host_of = |partition: u32| {
+            let mut groups = groups["groups"].as_array().unwrap().iter();
+            let group = groups.find(|group| group["partition"] == partition).unwrap();
+            cluster.nodes.iter().position(|node| group["preferred"] == node.name.as_str()).unwrap()
+        };
+        let first_host = host_of(0);
+        let last_host = host_of(2);
+        assert_ne!(first_host, last_host);
+        let seek = cluster.request(first_host, Method::POST, &format!("{SUBSCRIPTION}/seek"));
+        let seek = seek.header(KEY_HEADER, KEY).json(&json!({ "to": "latest" }));
 
-    cluster.nodes[last_host].kill().await;
-    let interrupted = seek.try_clone().unwrap().send().await.unwrap();
-    assert!(interrupted.status().is_server_error());
-    cluster.nodes[last_host].start().await;
-    let lines = (0..30).map(|number| format!("{{\"key\":\"{number}\",\"data\":1}}\n"));
-    let publish = cluster.request(first_host, Method::POST, TOPIC_MESSAGES);
-    let publish = publish.header(KEY_HEADER, KEY).header("content-type", NDJSON);
-    let appended = read(send_idempotent(publish.body(lines.collect::<String>())).await).await;
-    assert_eq!(appended.as_array().unwrap().len(), 3);
+        cluster.nodes[last_host].kill().await;
+        let interrupted = seek.try_clone().unwrap().send_once().await.unwrap();
+        assert!(interrupted.status().is_server_error());
+        cluster.nodes[last_host].start().await;
+        let lines = (0..30).map(|number| format!("{{\"key\":\"{number}\",\"data\":1}}\n"));
+        let publish = cluster.request(first_host, Method::POST, TOPIC_MESSAGES);
+        let publish = publish.header(KEY_HEADER, KEY).header("content-type", NDJSON);
+        let appended = read(send_idempotent(publish.body(lines.collect::<String>())).await).await;
+        assert_eq!(appended.as_array().unwrap().len(), 3);
 
-    let positions = read(send_idempotent(seek).await).await["positions"].take();
-    assert_eq!(positions[0], 0);
-    assert_eq!(positions[2], appended[2]["count"]);
-    cluster.stop().await;
+        let positions = read(send_idempotent(seek).await).await["positions"].take();
+        assert_eq!(positions[0], 0);
+        assert_eq!(positions[2], appended[2]["count"]);
+        cluster.stop().await;
+    });
 }

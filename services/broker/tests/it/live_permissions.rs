@@ -63,15 +63,15 @@ async fn next(stream: &mut SseStream) -> Value {
 
 /// Starts three linked brokers with [`TOKENS`]. The fixture's own checks at startup send no token.
 async fn start() -> Cluster {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_real().await;
     let entries = TOKENS.map(|(name, grant)| token_entry(name, grant)).concat();
     for node in &mut cluster.nodes {
         node.kill().await;
-        std::fs::write(node.dir.path().join("tokens.toml"), &entries).unwrap();
-        node.reconfigure(|config| {
+        std::fs::write(node.data_dir().join("tokens.toml"), &entries).unwrap();
+        node.configure = |config| {
             config.auth.tokens_file =
                 config.base.data_dir.join("tokens.toml").display().to_string();
-        });
+        };
     }
     futures_util::future::join_all(cluster.nodes.iter_mut().map(|node| node.start())).await;
     for node in 0..3 {

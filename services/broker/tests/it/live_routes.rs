@@ -5,9 +5,11 @@ use chassis::testing::token_entry;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
-use testkit::{TIMEOUT, eventually};
+use testkit::TIMEOUT;
 
 use crate::cluster_fixture::Cluster;
+use crate::poll::eventually;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, problem, read};
 use crate::sse::SseStream;
 
@@ -23,11 +25,11 @@ fn post(broker: &Broker, route: &str) -> RequestBuilder {
 }
 
 async fn send(request: RequestBuilder) -> Value {
-    read(request.send().await.unwrap()).await
+    read(request.send_once().await.unwrap()).await
 }
 
 async fn fail(request: RequestBuilder, status: u16) -> Value {
-    problem(request.send().await.unwrap(), status).await
+    problem(request.send_once().await.unwrap(), status).await
 }
 
 async fn next(stream: &mut SseStream) -> Option<Value> {
@@ -158,52 +160,57 @@ async fn request_without_responder_or_reply_fails_with_distinct_codes() {
     broker.stop().await;
 }
 
-#[tokio::test]
-async fn request_and_reply_cross_three_brokers_in_one_trace() {
-    let cluster = Cluster::start().await;
-    let subscribe = cluster.request(0, Method::GET, "/v1/live/subscribe/prices.*?group=shop");
-    let mut stream = SseStream::open(subscribe).await;
-    // The links may open after the brokers have become ready.
-    let mut markers = Vec::new();
-    for node in [1, 2] {
-        let route = format!("/v1/live/subscribe/ready.{node}");
-        markers.push(SseStream::open(cluster.request(node, Method::GET, &route)).await);
-    }
-    for node in 0..3 {
-        cluster.until(node, LIST, |list| list["subscriptions"][2].is_object()).await;
-    }
-    let request = cluster.request(1, Method::POST, "/v1/live/request/prices.tea?wait_seconds=60");
-    let request = request.header("traceparent", format!("00-{TRACE_ID}-00f067aa0ba902b7-01"));
-    let respond = async {
-        let request = next(&mut stream).await.unwrap();
-        let reply =
-            cluster.request(2, Method::POST, &format!("/v1/live/{}", reply_route(&request)));
-        send(reply.header("traceparent", traceparent(&request)).body("450")).await
-    };
-    let (reply, published) = tokio::join!(send(request), respond);
-    assert_eq!([&published["matched"], &reply["data"]], [&json!(true), &json!("450")]);
-    assert!(traceparent(&reply).contains(TRACE_ID), "{reply}");
-    drop(markers);
-    cluster.stop().await;
+#[test]
+fn request_and_reply_cross_three_brokers_in_one_trace() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        let subscribe = cluster.request(0, Method::GET, "/v1/live/subscribe/prices.*?group=shop");
+        let mut stream = SseStream::open(subscribe).await;
+        // The links may open after the brokers have become ready.
+        let mut markers = Vec::new();
+        for node in [1, 2] {
+            let route = format!("/v1/live/subscribe/ready.{node}");
+            markers.push(SseStream::open(cluster.request(node, Method::GET, &route)).await);
+        }
+        for node in 0..3 {
+            cluster.until(node, LIST, |list| list["subscriptions"][2].is_object()).await;
+        }
+        let request =
+            cluster.request(1, Method::POST, "/v1/live/request/prices.tea?wait_seconds=60");
+        let request = request.header("traceparent", format!("00-{TRACE_ID}-00f067aa0ba902b7-01"));
+        let respond = async {
+            let request = next(&mut stream).await.unwrap();
+            let reply =
+                cluster.request(2, Method::POST, &format!("/v1/live/{}", reply_route(&request)));
+            send(reply.header("traceparent", traceparent(&request)).body("450")).await
+        };
+        let (reply, published) = tokio::join!(send(request), respond);
+        assert_eq!([&published["matched"], &reply["data"]], [&json!(true), &json!("450")]);
+        assert!(traceparent(&reply).contains(TRACE_ID), "{reply}");
+        drop(markers);
+        cluster.stop().await;
+    });
 }
 
-#[tokio::test]
-async fn broker_without_quorum_still_serves_live_subjects() {
-    let mut cluster = Cluster::start().await;
-    let subscribe = |cluster: &Cluster| cluster.request(0, Method::GET, "/v1/live/subscribe/a");
-    let mut earlier = SseStream::open(subscribe(&cluster)).await;
-    for node in [1, 2] {
-        cluster.nodes[node].kill().await;
-    }
-    eventually("the broker reports the lost quorum", async || {
-        cluster.request(0, Method::GET, "/readyz").send().await.unwrap().status() == 503
-    })
-    .await;
-    let mut later = SseStream::open(subscribe(&cluster)).await;
-    send(cluster.request(0, Method::POST, "/v1/live/publish/a").body("x")).await;
-    assert_eq!(next(&mut earlier).await.unwrap()["data"], "x");
-    assert_eq!(next(&mut later).await.unwrap()["data"], "x");
-    cluster.stop().await;
+#[test]
+fn broker_without_quorum_still_serves_live_subjects() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        let subscribe = |cluster: &Cluster| cluster.request(0, Method::GET, "/v1/live/subscribe/a");
+        let mut earlier = SseStream::open(subscribe(&cluster)).await;
+        for node in [1, 2] {
+            cluster.nodes[node].kill().await;
+        }
+        eventually("the broker reports the lost quorum", async || {
+            cluster.request(0, Method::GET, "/readyz").send_once().await.unwrap().status() == 503
+        })
+        .await;
+        let mut later = SseStream::open(subscribe(&cluster)).await;
+        send(cluster.request(0, Method::POST, "/v1/live/publish/a").body("x")).await;
+        assert_eq!(next(&mut earlier).await.unwrap()["data"], "x");
+        assert_eq!(next(&mut later).await.unwrap()["data"], "x");
+        cluster.stop().await;
+    });
 }
 
 #[tokio::test]

@@ -5,9 +5,10 @@ use std::time::Duration;
 use broker::Config;
 use reqwest::Method;
 use serde_json::{Value, json};
-use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, all_up, send_idempotent};
+use crate::cluster_fixture::{Cluster, all_up};
+use crate::poll::eventually;
+use crate::requests::{SendRequest as _, send_idempotent};
 
 const MIB: u64 = 1 << 20;
 const MESSAGES: &str = "/v1/topics/t/messages";
@@ -47,7 +48,7 @@ fn body(offset: u64) -> String {
 
 /// Returns the bytes that a broker has written to its log since it started.
 async fn written_bytes(cluster: &Cluster, node: usize) -> u64 {
-    let response = cluster.request(node, Method::GET, "/metrics").send().await.unwrap();
+    let response = cluster.request(node, Method::GET, "/metrics").send_once().await.unwrap();
     let metrics = response.text().await.unwrap();
     let value = metrics.lines().find_map(|line| line.strip_prefix("storage_written_bytes_total "));
     value.unwrap().parse::<f64>().unwrap() as u64
@@ -69,7 +70,7 @@ async fn disrupt_copy(
     publisher.publish(cluster, leader, 2).await;
     let written = written_bytes(cluster, receiver).await;
     cluster.nodes[receiver].kill().await;
-    cluster.nodes[receiver].reconfigure(|_| ());
+    cluster.nodes[receiver].configure = |_| ();
     cluster.nodes[receiver].start().await;
     written
 }
@@ -79,7 +80,7 @@ async fn assert_copied_once(cluster: &Cluster, receiver: usize, messages: u64, e
     let transfer = json!({ "topic": "t", "partition": 0, "to": cluster.nodes[receiver].name });
     eventually("the receiver leads the partition", async || {
         let request = cluster.request(receiver, Method::POST, "/v1/cluster/transfer");
-        request.json(&transfer).send().await.unwrap().status().is_success()
+        request.json(&transfer).send_once().await.unwrap().status().is_success()
     })
     .await;
     for offset in (0..messages).step_by(7) {
@@ -91,52 +92,57 @@ async fn assert_copied_once(cluster: &Cluster, receiver: usize, messages: u64, e
     assert!(written <= stored + stored / 20, "wrote {written} bytes for {stored}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn returning_broker_catches_up_under_writes_and_copies_each_message_once() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, "/v1/topics/t", json!({})).await;
-    let leader = cluster.leader_of_topic(0, "t").await;
-    let receiver = (leader + 1) % 3;
-    cluster.nodes[receiver].kill().await;
-    let mut publisher = Publisher::default();
-    publisher.publish(&cluster, leader, TWO_SNAPSHOTS + 2).await;
-    cluster.nodes[receiver].reconfigure(slow_copies);
-    cluster.nodes[receiver].start().await;
+#[test]
+fn returning_broker_catches_up_under_writes_and_copies_each_message_once() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/topics/t", json!({})).await;
+        let leader = cluster.leader_of_topic(0, "t").await;
+        let receiver = (leader + 1) % 3;
+        cluster.nodes[receiver].kill().await;
+        let mut publisher = Publisher::default();
+        publisher.publish(&cluster, leader, TWO_SNAPSHOTS + 2).await;
+        cluster.nodes[receiver].configure = slow_copies;
+        cluster.nodes[receiver].start().await;
 
-    let written = disrupt_copy(&mut cluster, &mut publisher, leader, receiver).await;
-    eventually("the broker has caught up", async || {
-        publisher.publish(&cluster, leader, 1).await;
-        tokio::time::sleep(PUBLISH_INTERVAL).await;
-        let readiness = cluster.request(receiver, Method::GET, "/readyz").send().await;
-        readiness.unwrap().status().is_success()
-    })
-    .await;
-    assert_copied_once(&cluster, receiver, publisher.published, written).await;
-    cluster.stop().await;
+        let written = disrupt_copy(&mut cluster, &mut publisher, leader, receiver).await;
+        eventually("the broker has caught up", async || {
+            publisher.publish(&cluster, leader, 1).await;
+            tokio::time::sleep(PUBLISH_INTERVAL).await;
+            let readiness = cluster.request(receiver, Method::GET, "/readyz").send_once().await;
+            readiness.unwrap().status().is_success()
+        })
+        .await;
+        assert_copied_once(&cluster, receiver, publisher.published, written).await;
+        cluster.stop().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn drain_ends_under_writes_and_copies_each_message_once() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, "/v1/topics/t", json!({})).await;
-    let leader = cluster.leader_of_topic(0, "t").await;
-    let mut publisher = Publisher::default();
-    publisher.publish(&cluster, leader, TWO_SNAPSHOTS + 2).await;
-    cluster.join_with(slow_copies).await;
-    cluster.until(leader, "/v1/cluster", |view| all_up(view, 4)).await;
-    let receiver = 3;
-    let drained = cluster.nodes[(leader + 1) % 3].name.clone();
-    cluster.post(leader, &format!("/v1/cluster/members/{drained}/drain"), json!({})).await;
+#[test]
+fn drain_ends_under_writes_and_copies_each_message_once() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/topics/t", json!({})).await;
+        let leader = cluster.leader_of_topic(0, "t").await;
+        let mut publisher = Publisher::default();
+        publisher.publish(&cluster, leader, TWO_SNAPSHOTS + 2).await;
+        cluster.join_with(slow_copies).await;
+        cluster.until(leader, "/v1/cluster", |view| all_up(view, 4)).await;
+        let receiver = 3;
+        let drained = cluster.nodes[(leader + 1) % 3].name.clone();
+        cluster.post(leader, &format!("/v1/cluster/members/{drained}/drain"), json!({})).await;
 
-    let written = disrupt_copy(&mut cluster, &mut publisher, leader, receiver).await;
-    let is_drained = |broker: &Value| broker["name"] == drained.as_str() && broker["replicas"] == 0;
-    eventually("the drain has ended", async || {
-        publisher.publish(&cluster, leader, 1).await;
-        tokio::time::sleep(PUBLISH_INTERVAL).await;
-        let view = cluster.get(leader, "/v1/cluster").await;
-        view["moving"] == 0 && view["brokers"].as_array().unwrap().iter().any(is_drained)
-    })
-    .await;
-    assert_copied_once(&cluster, receiver, publisher.published, written).await;
-    cluster.stop().await;
+        let written = disrupt_copy(&mut cluster, &mut publisher, leader, receiver).await;
+        let is_drained =
+            |broker: &Value| broker["name"] == drained.as_str() && broker["replicas"] == 0;
+        eventually("the drain has ended", async || {
+            publisher.publish(&cluster, leader, 1).await;
+            tokio::time::sleep(PUBLISH_INTERVAL).await;
+            let view = cluster.get(leader, "/v1/cluster").await;
+            view["moving"] == 0 && view["brokers"].as_array().unwrap().iter().any(is_drained)
+        })
+        .await;
+        assert_copied_once(&cluster, receiver, publisher.published, written).await;
+        cluster.stop().await;
+    });
 }

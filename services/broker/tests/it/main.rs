@@ -1,5 +1,5 @@
-//! Integration tests of the broker's HTTP APIs. Each test starts real servers on free ports, with
-//! temporary data directories.
+//! Integration tests of the broker's HTTP APIs. A test within `simulator::test` has simulated time, sockets
+//! and disks. Any other starts servers on free ports, with temporary data directories.
 
 #![expect(clippy::unwrap_used, reason = "test helpers panic on failure, like tests")]
 
@@ -12,6 +12,7 @@ mod cleaner;
 mod cloudevents;
 mod cluster;
 mod cluster_fixture;
+mod cluster_node;
 mod compaction;
 mod consumers;
 mod copies;
@@ -39,6 +40,7 @@ mod outages;
 mod paging;
 mod patch;
 mod pauses;
+mod poll;
 mod purge;
 mod queue_options;
 mod queues;
@@ -48,6 +50,7 @@ mod recreated;
 mod relocation;
 mod replace;
 mod request_reply;
+mod requests;
 mod restart;
 mod safe_to_stop;
 mod server;

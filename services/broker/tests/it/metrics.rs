@@ -2,9 +2,10 @@
 
 use reqwest::{Method, RequestBuilder};
 use serde_json::json;
-use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _};
+use crate::cluster_fixture::Cluster;
+use crate::poll::eventually;
+use crate::requests::SendRequest as _;
 use crate::server::Broker;
 
 const SUBSCRIPTION: &str = "/v1/topics/news/subscriptions/mail";
@@ -15,7 +16,9 @@ struct Scrape(String);
 
 impl Scrape {
     async fn send(request: RequestBuilder) -> Self {
-        Self(request.header("accept", "text/plain").send().await.unwrap().text().await.unwrap())
+        Self(
+            request.header("accept", "text/plain").send_once().await.unwrap().text().await.unwrap(),
+        )
     }
 
     async fn of(broker: &Broker) -> Self {
@@ -125,29 +128,31 @@ async fn series_survive_updates_and_end_with_their_object() {
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn cluster_reports_backlog_once_and_removes_series_on_every_broker() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, "/v1/queues/jobs", json!({})).await;
-    cluster.put(0, "/v1/topics/news", json!({ "partitions": 3 })).await;
-    cluster.put(0, SUBSCRIPTION, json!({})).await;
-    for number in 0..6 {
-        for path in ["/v1/queues/jobs/messages", "/v1/topics/news/messages"] {
-            assert_eq!(cluster.send(number % 3, path, "x").await.status(), 201);
+#[test]
+fn cluster_reports_backlog_once_and_removes_series_on_every_broker() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/queues/jobs", json!({})).await;
+        cluster.put(0, "/v1/topics/news", json!({ "partitions": 3 })).await;
+        cluster.put(0, SUBSCRIPTION, json!({})).await;
+        for number in 0..6 {
+            for path in ["/v1/queues/jobs/messages", "/v1/topics/news/messages"] {
+                assert_eq!(cluster.send(number % 3, path, "x").await.status(), 201);
+            }
         }
-    }
-    until_reported_once(&cluster).await;
-    let leader = cluster.leader_of(0, "jobs").await;
-    cluster.nodes[leader].kill().await;
-    until_reported_once(&cluster).await;
+        until_reported_once(&cluster).await;
+        let leader = cluster.leader_of(0, "jobs").await;
+        cluster.nodes[leader].kill().await;
+        until_reported_once(&cluster).await;
 
-    let survivor = (leader + 1) % 3;
-    delete(cluster.request(survivor, Method::DELETE, "/v1/queues/jobs")).await;
-    eventually("no broker has series of the queue", async || {
-        !scrapes(&cluster).await.iter().any(|scrape| scrape.mentions("jobs"))
-    })
-    .await;
-    cluster.stop().await;
+        let survivor = (leader + 1) % 3;
+        delete(cluster.request(survivor, Method::DELETE, "/v1/queues/jobs")).await;
+        eventually("no broker has series of the queue", async || {
+            !scrapes(&cluster).await.iter().any(|scrape| scrape.mentions("jobs"))
+        })
+        .await;
+        cluster.stop().await;
+    });
 }
 
 async fn until_reported_once(cluster: &Cluster) {

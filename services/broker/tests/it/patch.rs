@@ -5,6 +5,7 @@ use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 
 use crate::cluster_fixture::Cluster;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, problem, read};
 use crate::webhook_receiver::{Endpoint, OK};
 
@@ -14,7 +15,7 @@ const QUEUE: &str = "/v1/queues/jobs";
 
 async fn send(request: RequestBuilder, patch: &Value) -> Response {
     let request = request.header("content-type", "application/merge-patch+json");
-    request.body(patch.to_string()).send().await.unwrap()
+    request.body(patch.to_string()).send_once().await.unwrap()
 }
 
 async fn patch(broker: &Broker, path: &str, patch: Value) -> Response {
@@ -23,7 +24,8 @@ async fn patch(broker: &Broker, path: &str, patch: Value) -> Response {
 
 async fn sqs(broker: &Broker, action: &str, body: Value) -> Value {
     let request = broker.request(Method::POST, "/").body(body.to_string());
-    read(request.header("x-amz-target", format!("AmazonSQS.{action}")).send().await.unwrap()).await
+    read(request.header("x-amz-target", format!("AmazonSQS.{action}")).send_once().await.unwrap())
+        .await
 }
 
 #[tokio::test]
@@ -149,61 +151,66 @@ async fn invalid_patch_names_field_and_changes_nothing() {
     broker.stop().await;
 }
 
-#[tokio::test]
-async fn concurrent_patches_through_different_brokers_all_take_effect() {
-    let cluster = Cluster::start().await;
-    for path in [TOPIC, SUBSCRIPTION, QUEUE] {
-        cluster.put(0, path, json!({})).await;
-    }
-    let filters =
-        (0..12).map(|number| (SUBSCRIPTION, json!({ "filter": { format!("a{number}"): "x" } })));
-    let patches = filters.chain([
-        (TOPIC, json!({ "retention": { "seconds": 60 } })),
-        (TOPIC, json!({ "retention": { "bytes": 9000 } })),
-        (TOPIC, json!({ "partitions": 2 })),
-        (QUEUE, json!({ "fifo": true })),
-        (QUEUE, json!({ "delay_ms": 5 })),
-        (QUEUE, json!({ "max_priority": 3 })),
-    ]);
-    let requests = patches.enumerate().map(|(n, (path, patch))| {
-        let request = cluster.request(n % 3, Method::PATCH, path);
-        async move { read(send(request, &patch).await).await }
-    });
-    join_all(requests).await;
+#[test]
+fn concurrent_patches_through_different_brokers_all_take_effect() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        for path in [TOPIC, SUBSCRIPTION, QUEUE] {
+            cluster.put(0, path, json!({})).await;
+        }
+        let filters = (0..12)
+            .map(|number| (SUBSCRIPTION, json!({ "filter": { format!("a{number}"): "x" } })));
+        let patches = filters.chain([
+            (TOPIC, json!({ "retention": { "seconds": 60 } })),
+            (TOPIC, json!({ "retention": { "bytes": 9000 } })),
+            (TOPIC, json!({ "partitions": 2 })),
+            (QUEUE, json!({ "fifo": true })),
+            (QUEUE, json!({ "delay_ms": 5 })),
+            (QUEUE, json!({ "max_priority": 3 })),
+        ]);
+        let requests = patches.enumerate().map(|(n, (path, patch))| {
+            let request = cluster.request(n % 3, Method::PATCH, path);
+            async move { read(send(request, &patch).await).await }
+        });
+        join_all(requests).await;
 
-    // An empty patch is a linearizable read.
-    let current =
-        async |path| read(send(cluster.request(1, Method::PATCH, path), &json!({})).await).await;
-    assert_eq!(current(SUBSCRIPTION).await["config"]["filter"].as_object().unwrap().len(), 12);
-    let topic = current(TOPIC).await;
-    assert_eq!(topic["retention"], json!({ "seconds": 60, "bytes": 9000 }));
-    assert_eq!(topic["partitions"], 2);
-    let queue = current(QUEUE).await["config"].take();
-    assert_eq!(
-        json!([queue["fifo"], queue["delay_ms"], queue["max_priority"]]),
-        json!([true, 5, 3])
-    );
-    cluster.stop().await;
+        // An empty patch is a linearizable read.
+        let current = async |path| {
+            read(send(cluster.request(1, Method::PATCH, path), &json!({})).await).await
+        };
+        assert_eq!(current(SUBSCRIPTION).await["config"]["filter"].as_object().unwrap().len(), 12);
+        let topic = current(TOPIC).await;
+        assert_eq!(topic["retention"], json!({ "seconds": 60, "bytes": 9000 }));
+        assert_eq!(topic["partitions"], 2);
+        let queue = current(QUEUE).await["config"].take();
+        assert_eq!(
+            json!([queue["fifo"], queue["delay_ms"], queue["max_priority"]]),
+            json!([true, 5, 3])
+        );
+        cluster.stop().await;
+    });
 }
 
-#[tokio::test]
-async fn patch_racing_with_delete_never_recreates_resource() {
-    let cluster = Cluster::start().await;
-    for round in 0..9 {
-        for path in [TOPIC, SUBSCRIPTION, QUEUE] {
-            cluster.put(round % 3, path, json!({})).await;
+#[test]
+fn patch_racing_with_delete_never_recreates_resource() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        for round in 0..9 {
+            for path in [TOPIC, SUBSCRIPTION, QUEUE] {
+                cluster.put(round % 3, path, json!({})).await;
+            }
+            let deliveries = json!({ "max_deliveries": 3 });
+            let retention = json!({ "retention": { "seconds": 60 } });
+            for (path, patch) in
+                [(QUEUE, &deliveries), (SUBSCRIPTION, &deliveries), (TOPIC, &retention)]
+            {
+                let patch_via = |node| send(cluster.request(node, Method::PATCH, path), patch);
+                let delete = cluster.request(round % 3, Method::DELETE, path).send_once();
+                let (_, deleted) = tokio::join!(join_all((0..3).map(patch_via)), delete);
+                assert_eq!(deleted.unwrap().status(), 204);
+                assert_eq!(patch_via(0).await.status(), 404, "{path} in round {round}");
+            }
         }
-        let deliveries = json!({ "max_deliveries": 3 });
-        let retention = json!({ "retention": { "seconds": 60 } });
-        for (path, patch) in
-            [(QUEUE, &deliveries), (SUBSCRIPTION, &deliveries), (TOPIC, &retention)]
-        {
-            let patch_via = |node| send(cluster.request(node, Method::PATCH, path), patch);
-            let delete = cluster.request(round % 3, Method::DELETE, path).send();
-            let (_, deleted) = tokio::join!(join_all((0..3).map(patch_via)), delete);
-            assert_eq!(deleted.unwrap().status(), 204);
-            assert_eq!(patch_via(0).await.status(), 404, "{path} in round {round}");
-        }
-    }
-    cluster.stop().await;
+        cluster.stop().await;
+    });
 }

@@ -21,27 +21,29 @@ async fn start_pulling(settings: Value) -> Broker {
     broker
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn retry_after_is_reported_by_every_broker() {
-    let endpoint =
-        Endpoint::start(&[], Action::Respond("429 Slow Down\r\nretry-after: 600\r\n")).await;
-    let cluster = Cluster::start().await;
-    cluster.put(0, "/v1/topics/t", json!({})).await;
-    cluster.put(0, SUBSCRIPTION, json!({ "push": { "url": endpoint.url } })).await;
-    cluster.send_retrying(0, "/v1/topics/t/messages", "x").await;
-    // A leader change ends the pause, and the next message starts it again.
-    for node in 0..3 {
-        cluster.send_retrying(0, "/v1/topics/t/messages", "y").await;
-        let is_reported = |view: &Value| {
-            pause(view, "retry-after").is_some_and(|pause| {
-                pause["reason"].as_str().unwrap().contains("429")
-                    && pause["until"].as_str() > view["created_at"].as_str()
-                    && pause["partitions"] == json!([0])
-            })
-        };
-        cluster.until(node, SUBSCRIPTION, is_reported).await;
-    }
-    cluster.stop().await;
+#[test]
+fn retry_after_is_reported_by_every_broker() {
+    simulator::test(async |world| {
+        let endpoint =
+            Endpoint::start(&[], Action::Respond("429 Slow Down\r\nretry-after: 600\r\n")).await;
+        let cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/topics/t", json!({})).await;
+        cluster.put(0, SUBSCRIPTION, json!({ "push": { "url": endpoint.url } })).await;
+        cluster.send_retrying(0, "/v1/topics/t/messages", "x").await;
+        // A leader change ends the pause, and the next message starts it again.
+        for node in 0..3 {
+            cluster.send_retrying(0, "/v1/topics/t/messages", "y").await;
+            let is_reported = |view: &Value| {
+                pause(view, "retry-after").is_some_and(|pause| {
+                    pause["reason"].as_str().unwrap().contains("429")
+                        && pause["until"].as_str() > view["created_at"].as_str()
+                        && pause["partitions"] == json!([0])
+                })
+            };
+            cluster.until(node, SUBSCRIPTION, is_reported).await;
+        }
+        cluster.stop().await;
+    });
 }
 
 #[tokio::test]

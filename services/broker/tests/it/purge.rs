@@ -6,6 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::cluster_fixture::Cluster;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, data, problem, read};
 use crate::sse::subscribe;
 
@@ -85,7 +86,8 @@ async fn invalid_purge_removes_nothing() {
         (PURGE, json!({ "before": "0:1,1:99" }), 416),
         ("/v1/queues/q/purge", json!({ "before": 1 }), 400),
     ] {
-        problem(broker.request(Method::POST, path).json(&body).send().await.unwrap(), status).await;
+        problem(broker.request(Method::POST, path).json(&body).send_once().await.unwrap(), status)
+            .await;
     }
     let mut stats = broker.get(TOPIC).await;
     assert_eq!(stats["messages"], 6);
@@ -95,19 +97,21 @@ async fn invalid_purge_removes_nothing() {
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn purge_through_follower_survives_loss_of_leader() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, TOPIC, json!({})).await;
-    let leader = cluster.leader_of_topic(0, "t").await;
-    let follower = (leader + 1) % 3;
-    for body in ["a", "b", "c"] {
-        read(cluster.send(leader, MESSAGES, body).await).await;
-    }
-    assert_eq!(cluster.post(follower, PURGE, json!({ "before": 2 })).await["removed"], 2);
-    cluster.nodes[leader].kill().await;
-    for node in [follower, (leader + 2) % 3] {
-        assert_eq!(payloads(&cluster.get(node, MESSAGES).await), ["c"]);
-    }
-    cluster.stop().await;
+#[test]
+fn purge_through_follower_survives_loss_of_leader() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, TOPIC, json!({})).await;
+        let leader = cluster.leader_of_topic(0, "t").await;
+        let follower = (leader + 1) % 3;
+        for body in ["a", "b", "c"] {
+            read(cluster.send(leader, MESSAGES, body).await).await;
+        }
+        assert_eq!(cluster.post(follower, PURGE, json!({ "before": 2 })).await["removed"], 2);
+        cluster.nodes[leader].kill().await;
+        for node in [follower, (leader + 2) % 3] {
+            assert_eq!(payloads(&cluster.get(node, MESSAGES).await), ["c"]);
+        }
+        cluster.stop().await;
+    });
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
-use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _};
+use crate::cluster_fixture::Cluster;
+use crate::poll::eventually;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, read};
 use crate::sse::subscribe;
 
@@ -54,7 +55,7 @@ async fn until_relocated(broker: &Broker, path: &str, bytes: &Value) {
 
 async fn scrape(broker: &Broker) -> String {
     let request = broker.request(Method::GET, "/metrics").header("accept", "text/plain");
-    request.send().await.unwrap().text().await.unwrap()
+    request.send_once().await.unwrap().text().await.unwrap()
 }
 
 #[tokio::test]
@@ -116,24 +117,28 @@ async fn purged_topic_keeps_offsets_and_times_for_every_reader() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn new_leader_relocates_what_its_predecessor_left() {
-    let mut cluster = Cluster::start_with_settings(&short_delay()).await;
-    cluster.put(0, QUEUE, json!({})).await;
-    let leader = cluster.leader_of(0, "q").await;
-    for batch in 0..BATCHES {
-        let request = cluster.request(leader, Method::POST, "/v1/queues/q/messages");
-        post_batch(request, batch, one_low_priority).await;
-    }
-    let received = cluster.post(leader, "/v1/queues/q/receive", json!({ "max": 27 })).await;
-    let messages = received["messages"].as_array().unwrap();
-    let ack_ids: Vec<_> = messages.iter().map(|message| &message["ack_id"]).collect();
-    cluster.post(leader, "/v1/queues/q/ack", json!({ "ack_ids": ack_ids })).await;
-    cluster.nodes[leader].kill().await;
+#[test]
+fn new_leader_relocates_what_its_predecessor_left() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start_with_settings(&world, 3, &short_delay()).await;
+        cluster.put(0, QUEUE, json!({})).await;
+        let leader = cluster.leader_of(0, "q").await;
+        for batch in 0..BATCHES {
+            let request = cluster.request(leader, Method::POST, "/v1/queues/q/messages");
+            post_batch(request, batch, one_low_priority).await;
+        }
+        let received = cluster.post(leader, "/v1/queues/q/receive", json!({ "max": 27 })).await;
+        let messages = received["messages"].as_array().unwrap();
+        let ack_ids: Vec<_> = messages.iter().map(|message| &message["ack_id"]).collect();
+        cluster.post(leader, "/v1/queues/q/ack", json!({ "ack_ids": ack_ids })).await;
+        cluster.nodes[leader].kill().await;
 
-    let survivor = (leader + 1) % 3;
-    cluster.until(survivor, QUEUE, |queue| queue["pinned_bytes"] == queue["stats"]["bytes"]).await;
-    let received = cluster.post(survivor, "/v1/queues/q/receive", json!({ "max": 9 })).await;
-    assert_eq!(numbers(received["messages"].as_array().unwrap()), [4, 14, 24]);
-    cluster.stop().await;
+        let survivor = (leader + 1) % 3;
+        cluster
+            .until(survivor, QUEUE, |queue| queue["pinned_bytes"] == queue["stats"]["bytes"])
+            .await;
+        let received = cluster.post(survivor, "/v1/queues/q/receive", json!({ "max": 9 })).await;
+        assert_eq!(numbers(received["messages"].as_array().unwrap()), [4, 14, 24]);
+        cluster.stop().await;
+    });
 }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::cluster_fixture::Cluster;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, problem, read};
 
 const REQUESTS: &str = "/v1/queues/q/requests";
@@ -117,30 +118,32 @@ async fn reply_needs_in_flight_request_and_requests_expire() {
     broker.until("/v1/queues/q", |queue| queue["stats"]["expired"] == 1).await;
 
     let missing = broker.request(Method::POST, "/v1/queues/none/requests").body("x");
-    problem(missing.send().await.unwrap(), 404).await;
+    problem(missing.send_once().await.unwrap(), 404).await;
     problem(broker.post_raw(REQUESTS, &[NDJSON], r#"{"data":1}"#).await, 400).await;
     problem(broker.post_raw(&format!("{REQUESTS}?wait_seconds=61"), &[], "x").await, 400).await;
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn reply_reaches_requester_through_any_brokers() {
-    let cluster = Cluster::start().await;
-    cluster.put(0, "/v1/queues/q", json!({})).await;
-    for node in 0..3 {
-        let request = cluster.send(node, REQUESTS, "x");
-        let replies = async {
-            let other = (node + 1) % 3;
-            let body = json!({ "max": 1, "wait_seconds": 20 });
-            let received = cluster.post(other, "/v1/queues/q/receive", body).await;
-            let reply = json!({ "ack_id": received["messages"][0]["ack_id"], "data": node });
-            let replied = cluster.post((node + 2) % 3, "/v1/queues/q/replies", reply).await;
-            assert_eq!(replied["result"], "ok");
-        };
-        let (response, ()) = tokio::join!(request, replies);
-        assert_eq!(read(response).await["reply"]["data"], node);
-    }
-    cluster.stop().await;
+#[test]
+fn reply_reaches_requester_through_any_brokers() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/queues/q", json!({})).await;
+        for node in 0..3 {
+            let request = cluster.send(node, REQUESTS, "x");
+            let replies = async {
+                let other = (node + 1) % 3;
+                let body = json!({ "max": 1, "wait_seconds": 20 });
+                let received = cluster.post(other, "/v1/queues/q/receive", body).await;
+                let reply = json!({ "ack_id": received["messages"][0]["ack_id"], "data": node });
+                let replied = cluster.post((node + 2) % 3, "/v1/queues/q/replies", reply).await;
+                assert_eq!(replied["result"], "ok");
+            };
+            let (response, ()) = tokio::join!(request, replies);
+            assert_eq!(read(response).await["reply"]["data"], node);
+        }
+        cluster.stop().await;
+    });
 }
 
 #[tokio::test]
@@ -212,7 +215,7 @@ async fn request_with_stored_reply_is_not_enqueued_again() {
 async fn send_as(broker: &Broker, token: &str, method: Method, path: &str, body: &str) -> Response {
     let request = broker.request(method, path).bearer_auth(token).body(body.to_owned());
     let request = request.header("content-type", "application/json");
-    request.header("idempotency-key", "k").send().await.unwrap()
+    request.header("idempotency-key", "k").send_once().await.unwrap()
 }
 
 #[tokio::test]
@@ -265,7 +268,7 @@ async fn only_requester_can_read_reply() {
     let correlation = message["attributes"]["correlation-id"].as_str().unwrap();
     let forged = broker.request(Method::POST, "/v1/queues/other/messages").bearer_auth("other");
     let forged = forged.header("x-attr-reply-to", "quartet.replies").header("x-priority", "9");
-    let forged = forged.header("x-attr-correlation-id", correlation).body("x").send().await;
+    let forged = forged.header("x-attr-correlation-id", correlation).body("x").send_once().await;
     assert_eq!(forged.unwrap().status(), 201);
     let receive = "/v1/queues/other/receive";
     let received =

@@ -1,4 +1,6 @@
 //! A single broker under test, with HTTP helpers.
+//!
+//! In a simulation, the broker runs on the test's own machine, and its files are on that machine's disk.
 
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
@@ -10,7 +12,9 @@ use chassis::testing::{Options, Running};
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testkit::eventually;
+
+use crate::poll::eventually;
+use crate::requests::SendRequest as _;
 
 pub(crate) struct Broker {
     running: Running<Config>,
@@ -106,7 +110,7 @@ impl Broker {
 
     /// Sends a JSON request that must succeed, and returns the response body.
     pub(crate) async fn call(&self, method: Method, path: &str, body: Value) -> Value {
-        let response = self.request(method, path).json(&body).send().await.unwrap();
+        let response = self.request(method, path).json(&body).send_once().await.unwrap();
         read(response).await
     }
 
@@ -119,7 +123,7 @@ impl Broker {
     }
 
     pub(crate) async fn get(&self, path: &str) -> Value {
-        read(self.request(Method::GET, path).send().await.unwrap()).await
+        read(self.request(Method::GET, path).send_once().await.unwrap()).await
     }
 
     /// Polls `GET path`, and returns the first body that `matches`.
@@ -134,7 +138,7 @@ impl Broker {
     /// Sends a request until the response has this status.
     pub(crate) async fn until_status(&self, method: Method, path: &str, status: u16) {
         eventually(&format!("{method} {path} returns {status}"), async || {
-            self.request(method.clone(), path).send().await.unwrap().status() == status
+            self.request(method.clone(), path).send_once().await.unwrap().status() == status
         })
         .await;
     }
@@ -149,7 +153,7 @@ impl Broker {
         let request = self.request(Method::POST, path).body(body.to_owned());
         let request =
             headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        request.send().await.unwrap()
+        request.send_once().await.unwrap()
     }
 
     /// Sends each body to the queue as one message.

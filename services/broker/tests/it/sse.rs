@@ -5,9 +5,11 @@ use client::http::EventParser;
 use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
+use simulator::World;
 use testkit::TIMEOUT;
 
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, send_idempotent};
+use crate::cluster_fixture::Cluster;
+use crate::requests::{SendRequest as _, send_idempotent};
 use crate::server::Broker;
 
 /// An open SSE stream, read one message at a time.
@@ -119,7 +121,7 @@ async fn topic_deletion_ends_stream() {
     let mut stream = subscribe(&broker, "").await;
     publish(&broker, "1", "x").await;
     assert_eq!(stream.offsets(1).await, [0]);
-    let deleted = broker.request(Method::DELETE, "/v1/topics/t").send().await.unwrap();
+    let deleted = broker.request(Method::DELETE, "/v1/topics/t").send_once().await.unwrap();
     assert!(deleted.status().is_success());
     assert!(stream.next().await.is_none());
     broker.put("/v1/topics/t", json!({})).await;
@@ -129,37 +131,39 @@ async fn topic_deletion_ends_stream() {
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn stream_includes_partitions_of_other_brokers() {
-    let cluster = Cluster::start().await;
-    cluster.put(0, "/v1/topics/t", json!({ "partitions": 3, "replicas": 1 })).await;
-    let path = "/v1/topics/t/messages";
-    let mut streams = Vec::new();
-    for node in 0..3 {
-        streams.push(SseStream::open(cluster.request(node, Method::GET, path)).await);
-    }
-    for number in 0..30 {
-        let sent = cluster.send(number % 3, path, &number.to_string()).await;
-        assert_eq!(sent.status(), 201);
-    }
-    for stream in &mut streams {
-        let mut next = [0_u64; 3];
-        for _ in 0..30 {
-            let message = stream.next().await.expect("the stream stays open");
-            let partition = usize::try_from(message["partition"].as_u64().unwrap()).unwrap();
-            assert_eq!(message["offset"], next[partition]);
-            next[partition] += 1;
+#[test]
+fn stream_includes_partitions_of_other_brokers() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/topics/t", json!({ "partitions": 3, "replicas": 1 })).await;
+        let path = "/v1/topics/t/messages";
+        let mut streams = Vec::new();
+        for node in 0..3 {
+            streams.push(SseStream::open(cluster.request(node, Method::GET, path)).await);
         }
-        let id = format!("0:{},1:{},2:{}", next[0], next[1], next[2]);
-        assert_eq!(stream.last_id, Some(id));
-    }
-    cluster.stop().await;
+        for number in 0..30 {
+            let sent = cluster.send(number % 3, path, &number.to_string()).await;
+            assert_eq!(sent.status(), 201);
+        }
+        for stream in &mut streams {
+            let mut next = [0_u64; 3];
+            for _ in 0..30 {
+                let message = stream.next().await.expect("the stream stays open");
+                let partition = usize::try_from(message["partition"].as_u64().unwrap()).unwrap();
+                assert_eq!(message["offset"], next[partition]);
+                next[partition] += 1;
+            }
+            let id = format!("0:{},1:{},2:{}", next[0], next[1], next[2]);
+            assert_eq!(stream.last_id, Some(id));
+        }
+        cluster.stop().await;
+    });
 }
 
 /// Starts four brokers with a single-partition topic on three of them. Also returns the indexes of
 /// the leader and of the broker without a replica.
-async fn start_with_non_replica() -> (Cluster, usize, usize) {
-    let cluster = Cluster::start_four().await;
+async fn start_with_non_replica(world: &World) -> (Cluster, usize, usize) {
+    let cluster = Cluster::start_sized(world, 4).await;
     cluster.put(0, "/v1/topics/t", json!({})).await;
     assert_eq!(cluster.send(0, "/v1/topics/t/messages", "0").await.status(), 201);
     let leader = cluster.leader_of_topic(0, "t").await;
@@ -184,8 +188,8 @@ async fn poll(cluster: &Cluster, node: usize, count: u64) {
 
 /// Fails the leader with `fail`, and checks that readers at the broker without a replica miss
 /// nothing.
-async fn assert_readers_survive_failover(fail: impl AsyncFn(&mut Cluster, usize)) {
-    let (mut cluster, leader, non_replica) = start_with_non_replica().await;
+async fn assert_readers_survive_failover(world: &World, fail: impl AsyncFn(&mut Cluster, usize)) {
+    let (mut cluster, leader, non_replica) = start_with_non_replica(world).await;
     let path = "/v1/topics/t/messages";
     let first = format!("{path}?from=earliest");
     let mut stream = SseStream::open(cluster.request(non_replica, Method::GET, &first)).await;
@@ -210,63 +214,76 @@ async fn assert_readers_survive_failover(fail: impl AsyncFn(&mut Cluster, usize)
     };
     let both = async { tokio::join!(publishing, receiving) };
     tokio::time::timeout(TIMEOUT, both).await.expect("every message arrives in time");
+    cluster.nodes[leader].machine().resume();
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn stream_at_non_replica_continues_when_leader_is_killed() {
-    assert_readers_survive_failover(async |cluster, leader| cluster.nodes[leader].kill().await)
+#[test]
+fn stream_at_non_replica_continues_when_leader_is_killed() {
+    simulator::test(async |world| {
+        assert_readers_survive_failover(&world, async |cluster, leader| {
+            cluster.nodes[leader].kill().await
+        })
         .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn stream_at_non_replica_continues_when_leader_hangs() {
-    assert_readers_survive_failover(async |cluster, leader| {
-        cluster.nodes[leader].pause_peer_traffic()
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn durable_stream_readers_continue_when_broker_is_killed() {
-    const STREAMS: usize = 8;
-    let mut cluster = Cluster::start_four().await;
-    let text = |method, path: String| {
-        cluster.request(0, method, &path).header("content-type", "text/plain").body("0;")
-    };
-    for number in 0..STREAMS {
-        let created = text(Method::PUT, format!("/streams/s{number}")).send_when_available().await;
-        assert_eq!(created.status(), 201);
-    }
-    let mut readers = Vec::new();
-    for node in 0..3 {
-        for number in 0..STREAMS {
-            let path = format!("/streams/s{number}?offset=-1&live=sse");
-            let response = cluster.request(node, Method::GET, &path).send_when_available().await;
-            assert_eq!(response.status(), 200);
-            readers.push(response);
-        }
-    }
-    cluster.nodes[3].kill().await;
-    for number in 0..STREAMS {
-        // The producer headers deduplicate the retry of an append whose response was lost with the
-        // leader.
-        let append = cluster.request(0, Method::POST, &format!("/streams/s{number}"));
-        let append = append.header("content-type", "text/plain").body("1;");
-        let append = append.header("producer-id", "p").header("producer-epoch", "0");
-        send_idempotent(append.header("producer-seq", "0")).await;
-    }
-    let reading = readers.into_iter().map(|mut reader| async move {
-        let mut text = String::new();
-        while !text.contains("data:1;") {
-            let chunk = reader.chunk().await.unwrap().expect("the stream stays open");
-            text.push_str(std::str::from_utf8(&chunk).unwrap());
-        }
-        assert_eq!(text.matches("data:0;").count(), 1, "{text}");
-        assert_eq!(text.matches("data:1;").count(), 1, "{text}");
     });
-    tokio::time::timeout(TIMEOUT, join_all(reading)).await.expect("every append arrives in time");
-    cluster.stop().await;
+}
+
+#[test]
+fn stream_at_non_replica_continues_when_leader_hangs() {
+    simulator::test(async |world| {
+        assert_readers_survive_failover(&world, async |cluster, leader| {
+            cluster.nodes[leader].machine().pause();
+        })
+        .await;
+    });
+}
+
+#[test]
+fn durable_stream_readers_continue_when_broker_is_killed() {
+    simulator::test(async |world| {
+        const STREAMS: usize = 8;
+        let mut cluster = Cluster::start_sized(&world, 4).await;
+        let text = |method, path: String| {
+            cluster.request(0, method, &path).header("content-type", "text/plain").body("0;")
+        };
+        for number in 0..STREAMS {
+            let created =
+                text(Method::PUT, format!("/streams/s{number}")).send_when_available().await;
+            assert_eq!(created.status(), 201);
+        }
+        let mut readers = Vec::new();
+        for node in 0..3 {
+            for number in 0..STREAMS {
+                let path = format!("/streams/s{number}?offset=-1&live=sse");
+                let response =
+                    cluster.request(node, Method::GET, &path).send_when_available().await;
+                assert_eq!(response.status(), 200);
+                readers.push(response);
+            }
+        }
+        cluster.nodes[3].kill().await;
+        for number in 0..STREAMS {
+            // The producer headers deduplicate the retry of an append whose response was lost with the
+            // leader.
+            let append = cluster.request(0, Method::POST, &format!("/streams/s{number}"));
+            let append = append.header("content-type", "text/plain").body("1;");
+            let append = append.header("producer-id", "p").header("producer-epoch", "0");
+            send_idempotent(append.header("producer-seq", "0")).await;
+        }
+        let reading = readers.into_iter().map(|mut reader| async move {
+            let mut text = String::new();
+            while !text.contains("data:1;") {
+                let chunk = reader.chunk().await.unwrap().expect("the stream stays open");
+                text.push_str(std::str::from_utf8(&chunk).unwrap());
+            }
+            assert_eq!(text.matches("data:0;").count(), 1, "{text}");
+            assert_eq!(text.matches("data:1;").count(), 1, "{text}");
+        });
+        tokio::time::timeout(TIMEOUT, join_all(reading))
+            .await
+            .expect("every append arrives in time");
+        cluster.stop().await;
+    });
 }
 
 /// Publishes with an idempotency key, and retries while the leader is missing or the outcome is
@@ -276,31 +293,33 @@ async fn publish_once(cluster: &Cluster, node: usize, path: &str, body: &str) {
     assert_eq!(send_idempotent(request.body(body.to_owned())).await.status(), 201);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn stream_continues_when_leader_is_killed() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, "/v1/topics/t", json!({})).await;
-    let path = "/v1/topics/t/messages";
-    assert_eq!(cluster.send(0, path, "0").await.status(), 201);
-    let leader = cluster.leader_of_topic(0, "t").await;
-    let survivors: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
-    let mut streams = Vec::new();
-    for node in &survivors {
-        let request = cluster.request(*node, Method::GET, &format!("{path}?from=earliest"));
-        streams.push(SseStream::open(request).await);
-    }
-    for number in 1..40 {
-        if number == 20 {
-            cluster.nodes[leader].kill().await;
+#[test]
+fn stream_continues_when_leader_is_killed() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/topics/t", json!({})).await;
+        let path = "/v1/topics/t/messages";
+        assert_eq!(cluster.send(0, path, "0").await.status(), 201);
+        let leader = cluster.leader_of_topic(0, "t").await;
+        let survivors: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
+        let mut streams = Vec::new();
+        for node in &survivors {
+            let request = cluster.request(*node, Method::GET, &format!("{path}?from=earliest"));
+            streams.push(SseStream::open(request).await);
         }
-        publish_once(&cluster, survivors[number % 2], path, &number.to_string()).await;
-    }
-    for stream in &mut streams {
-        for number in 0..40 {
-            let message = stream.next().await.expect("the stream stays open");
-            assert_eq!(message["offset"], number);
-            assert_eq!(message["data"], number.to_string());
+        for number in 1..40 {
+            if number == 20 {
+                cluster.nodes[leader].kill().await;
+            }
+            publish_once(&cluster, survivors[number % 2], path, &number.to_string()).await;
         }
-    }
-    cluster.stop().await;
+        for stream in &mut streams {
+            for number in 0..40 {
+                let message = stream.next().await.expect("the stream stays open");
+                assert_eq!(message["offset"], number);
+                assert_eq!(message["data"], number.to_string());
+            }
+        }
+        cluster.stop().await;
+    });
 }

@@ -5,9 +5,10 @@ use chassis::testing::token_entry;
 use futures_util::future::join_all;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
-use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
+use crate::poll::eventually;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, problem, read};
 use crate::sqs;
 
@@ -30,7 +31,7 @@ async fn until_accepted(broker: &Broker, path: &str) {
 
 /// Returns the value of the series that starts with `name`.
 pub(crate) async fn metric(broker: &Broker, name: &str) -> f64 {
-    let response = broker.request(Method::GET, "/metrics").send().await.unwrap();
+    let response = broker.request(Method::GET, "/metrics").send_once().await.unwrap();
     let text = response.text().await.unwrap();
     let line = text.lines().find(|line| line.starts_with(name));
     line.unwrap_or_else(|| panic!("{name}")).rsplit(' ').next().unwrap().parse().unwrap()
@@ -44,7 +45,7 @@ async fn reached_limit_rejects_every_kind_of_write_under_its_prefix_only() {
     }
     let stream = "/streams/a.s/1";
     let create = broker.request(Method::PUT, stream).header("content-type", "text/plain");
-    assert_eq!(create.send().await.unwrap().status(), 201);
+    assert_eq!(create.send_once().await.unwrap().status(), 201);
     broker.put(LIMIT, json!({ "bytes": 30_000 })).await;
     for path in ["/v1/topics/a.t/messages", "/v1/queues/a.q/messages", stream] {
         assert!(post(&broker, path, &kilobytes(10)).await.status().is_success(), "{path}");
@@ -69,7 +70,7 @@ async fn reached_limit_rejects_every_kind_of_write_under_its_prefix_only() {
     assert_eq!(append.status(), 429);
     assert_eq!(append.json::<Value>().await.unwrap()["error"]["code"], "LIMIT_REACHED");
     let create = broker.request(Method::PUT, "/streams/a.s/2").body("x");
-    assert_eq!(create.send().await.unwrap().status(), 429);
+    assert_eq!(create.send_once().await.unwrap().status(), 429);
     let queue = sqs::call(&broker, "GetQueueUrl", json!({ "QueueName": "a.q" })).await;
     let message = json!({ "QueueUrl": queue["QueueUrl"], "MessageBody": "x" });
     assert_eq!(sqs::error_code(&broker, "SendMessage", message, 429).await, "RequestThrottled");
@@ -116,7 +117,7 @@ async fn writes_resume_after_ack_purge_delete_or_higher_limit() {
     until_accepted(&broker, topic).await;
 
     fill("/v1/queues/a.q/messages").await;
-    read(broker.request(Method::DELETE, "/v1/queues/a.q").send().await.unwrap()).await;
+    read(broker.request(Method::DELETE, "/v1/queues/a.q").send_once().await.unwrap()).await;
     until_accepted(&broker, topic).await;
 
     fill(topic).await;
@@ -126,7 +127,7 @@ async fn writes_resume_after_ack_purge_delete_or_higher_limit() {
     assert_eq!(post(&broker, topic, "x").await.status(), 201);
     broker.put("/v1/storage-limits/*", json!({ "bytes": 1 })).await;
     assert_eq!(problem(post(&broker, topic, "x").await, 429).await["prefix"], "*");
-    read(broker.request(Method::DELETE, "/v1/storage-limits/*").send().await.unwrap()).await;
+    read(broker.request(Method::DELETE, "/v1/storage-limits/*").send_once().await.unwrap()).await;
     assert_eq!(post(&broker, topic, "x").await.status(), 201);
     broker.stop().await;
 }
@@ -202,34 +203,40 @@ async fn writes_far_below_limit_share_one_measurement() {
     broker.stop().await;
 }
 
-#[tokio::test]
-async fn limit_counts_partitions_of_other_brokers_and_outlasts_their_failure() {
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, "/v1/topics/a.t", json!({ "partitions": 3, "replicas": 1 })).await;
-    cluster.put(1, LIMIT, json!({ "bytes": 60_000 })).await;
-    let path = "/v1/topics/a.t/messages";
-    for node in 0..3 {
-        cluster.until(node, LIMIT, |limit| limit["used_bytes"] == 0).await;
-    }
-    // Each of the three partitions gets two messages.
-    for _ in 0..6 {
-        assert_eq!(cluster.send(0, path, &kilobytes(10)).await.status(), 201);
-    }
-    for node in 0..3 {
-        assert_eq!(cluster.send(node, path, &kilobytes(1)).await.status(), 429, "broker {node}");
-    }
+#[test]
+fn limit_counts_partitions_of_other_brokers_and_outlasts_their_failure() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/topics/a.t", json!({ "partitions": 3, "replicas": 1 })).await;
+        cluster.put(1, LIMIT, json!({ "bytes": 60_000 })).await;
+        let path = "/v1/topics/a.t/messages";
+        for node in 0..3 {
+            cluster.until(node, LIMIT, |limit| limit["used_bytes"] == 0).await;
+        }
+        // Each of the three partitions gets two messages.
+        for _ in 0..6 {
+            assert_eq!(cluster.send(0, path, &kilobytes(10)).await.status(), 201);
+        }
+        for node in 0..3 {
+            assert_eq!(
+                cluster.send(node, path, &kilobytes(1)).await.status(),
+                429,
+                "broker {node}"
+            );
+        }
 
-    let used_bytes = cluster.get(0, LIMIT).await["used_bytes"].take();
-    cluster.nodes[2].kill().await;
-    assert_eq!(cluster.get(0, LIMIT).await["used_bytes"], used_bytes);
-    assert_eq!(cluster.send(0, path, &kilobytes(1)).await.status(), 429);
-    cluster.nodes[2].start().await;
+        let used_bytes = cluster.get(0, LIMIT).await["used_bytes"].take();
+        cluster.nodes[2].kill().await;
+        assert_eq!(cluster.get(0, LIMIT).await["used_bytes"], used_bytes);
+        assert_eq!(cluster.send(0, path, &kilobytes(1)).await.status(), 429);
+        cluster.nodes[2].start().await;
 
-    cluster.until(1, "/v1/topics/a.t", |topic| topic["messages"] == 6).await;
-    cluster.post(1, "/v1/topics/a.t/purge", json!({ "before": "latest" })).await;
-    cluster.until(0, LIMIT, |limit| limit["used_bytes"] == 0).await;
-    assert_eq!(cluster.send(0, path, &kilobytes(1)).await.status(), 201);
-    cluster.stop().await;
+        cluster.until(1, "/v1/topics/a.t", |topic| topic["messages"] == 6).await;
+        cluster.post(1, "/v1/topics/a.t/purge", json!({ "before": "latest" })).await;
+        cluster.until(0, LIMIT, |limit| limit["used_bytes"] == 0).await;
+        assert_eq!(cluster.send(0, path, &kilobytes(1)).await.status(), 201);
+        cluster.stop().await;
+    });
 }
 
 #[tokio::test]
@@ -246,20 +253,23 @@ async fn administrator_of_prefix_reads_its_limit_and_cannot_change_it() {
     let request = |token, method, path| broker.request(method, path).bearer_auth(token);
     let settings = json!({ "bytes": 5 });
 
-    read(request("admin", Method::PUT, LIMIT).json(&settings).send().await.unwrap()).await;
-    assert_eq!(read(request("tenant", Method::GET, LIMIT).send().await.unwrap()).await["bytes"], 5);
+    read(request("admin", Method::PUT, LIMIT).json(&settings).send_once().await.unwrap()).await;
+    assert_eq!(
+        read(request("tenant", Method::GET, LIMIT).send_once().await.unwrap()).await["bytes"],
+        5
+    );
     for forbidden in [
         request("tenant", Method::PUT, LIMIT).json(&settings),
         request("tenant", Method::DELETE, LIMIT),
         request("tenant", Method::GET, "/v1/storage-limits"),
         request("tenant", Method::GET, "/v1/storage-limits/b."),
     ] {
-        problem(forbidden.send().await.unwrap(), 403).await;
+        problem(forbidden.send_once().await.unwrap(), 403).await;
     }
     let resource = json!({ "kind": "storage-limit", "name": "a.", "settings": settings });
     let plan =
         request("tenant", Method::POST, "/v1/plan").json(&json!({ "resources": [resource] }));
-    let plan = read(plan.send().await.unwrap()).await;
+    let plan = read(plan.send_once().await.unwrap()).await;
     assert_eq!(plan["results"][0]["error"]["code"], "forbidden");
     broker.stop().await;
 }
@@ -283,13 +293,14 @@ async fn prefix_is_normalized_and_invalid_input_is_rejected() {
         (&"a".repeat(257), json!({ "bytes": 1 })),
     ] {
         let request = broker.request(Method::PUT, &format!("/v1/storage-limits/{prefix}"));
-        problem(request.json(&settings).send().await.unwrap(), 400).await;
+        problem(request.json(&settings).send_once().await.unwrap(), 400).await;
     }
     for method in [Method::GET, Method::DELETE] {
-        problem(broker.request(method, "/v1/storage-limits/a").send().await.unwrap(), 404).await;
+        problem(broker.request(method, "/v1/storage-limits/a").send_once().await.unwrap(), 404)
+            .await;
     }
     for path in ["/streams/docs/1", "/streams/other"] {
-        read(broker.request(Method::PUT, path).body("12345").send().await.unwrap()).await;
+        read(broker.request(Method::PUT, path).body("12345").send_once().await.unwrap()).await;
     }
     let list = broker.get("/v1/storage-limits").await;
     let expected = json!([

@@ -10,7 +10,8 @@ use telemetry::testing::{RecordedSpan, Recorder, record};
 use telemetry::trace::{TraceContext, TraceId};
 use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _};
+use crate::cluster_fixture::Cluster;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, read};
 use crate::webhook_receiver::{Endpoint, OK};
 
@@ -205,7 +206,7 @@ async fn parent_correlation_adds_webhook_to_publish_trace() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn forwarded_request_stays_in_same_trace() {
     let recorder = record();
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_real().await;
     cluster.put(0, "/v1/queues/q", json!({ "replicas": 1 })).await;
     // A broker that does not know the queue or its leader yet would make further calls.
     for node in 0..3 {
@@ -246,7 +247,7 @@ async fn forwarded_request_stays_in_same_trace() {
         until_spans(&recorder, trace_of(&sent), |spans| spans.iter().any(is_appended)).await;
     let members = &spans.iter().find(|span| is_appended(span)).unwrap().attributes["quartet.replication.acknowledged"];
     let is_member =
-        |node: &&crate::cluster_fixture::Node| members.split(',').any(|name| name == node.name);
+        |node: &&crate::cluster_node::Node| members.split(',').any(|name| name == node.name);
     assert!(cluster.nodes.iter().filter(is_member).count() >= 2, "{members}");
     cluster.stop().await;
 }
@@ -256,7 +257,7 @@ async fn forwarded_request_stays_in_same_trace() {
 async fn healthy_cluster_has_no_failed_span() {
     const PULL: &str = "/v1/topics/t/subscriptions/s/pull";
     let recorder = record();
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_real().await;
     let call = async |node: usize, method: Method, path: &str, body: serde_json::Value| {
         let request = cluster.request(node, method, path);
         let request = if body.is_null() { request } else { request.json(&body) };

@@ -121,7 +121,7 @@ async fn sqs_visibility_change_is_extend_or_nack_below_delivery() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn settlement_on_another_broker_is_child_of_stored_hop() {
     let recorder = record();
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_real().await;
     cluster.put(0, "/v1/queues/q", json!({ "replicas": 3 })).await;
     let sent = cluster.send(0, "/v1/queues/q/messages", "x").await;
     let received = cluster.post(0, "/v1/queues/q/receive", json!({ "wait_seconds": 20 })).await;

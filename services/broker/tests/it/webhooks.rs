@@ -4,6 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::cluster_fixture::Cluster;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, data, problem};
 use crate::webhook_receiver::{Action, Endpoint, OK};
 
@@ -290,33 +291,37 @@ async fn invalid_webhook_settings_are_rejected() {
         json!({ "url": "http://example.com/", "timeout_seconds": 1000 }),
     ] {
         let request = broker.request(Method::PUT, SUBSCRIPTION).json(&json!({ "push": push }));
-        problem(request.send().await.unwrap(), 400).await;
+        problem(request.send_once().await.unwrap(), 400).await;
     }
     broker.put(SUBSCRIPTION, json!({})).await;
     for action in ["resume", "test", "rotate-secret"] {
         let request = broker.request(Method::POST, &format!("{SUBSCRIPTION}/{action}"));
-        assert_eq!(problem(request.send().await.unwrap(), 409).await["code"], "conflict");
+        assert_eq!(problem(request.send_once().await.unwrap(), 409).await["code"], "conflict");
     }
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn leader_failure_during_push_redelivers_with_same_id() {
-    let endpoint = Endpoint::start(&[Action::Hang], OK).await;
-    let mut cluster = Cluster::start().await;
-    cluster.put(0, "/v1/topics/t", json!({})).await;
-    let push = json!({ "url": endpoint.url, "timeout_seconds": 2 });
-    cluster.put(0, SUBSCRIPTION, json!({ "push": push })).await;
-    cluster.send(1, "/v1/topics/t/messages", "x").await;
-    let _ = endpoint.calls(1).await;
-    let leader = cluster.leader_of_topic(0, "t").await;
-    cluster.nodes[leader].kill().await;
-    let calls = endpoint.calls(2).await;
-    assert_eq!(calls[0].header("webhook-id"), calls[1].header("webhook-id"));
-    assert_eq!(calls[1].text(), "x");
-    let other = (leader + 1) % 3;
-    cluster
-        .until(other, SUBSCRIPTION, |view| view["stats"]["acked"] == 1 && view["stats"]["lag"] == 0)
-        .await;
-    cluster.stop().await;
+#[test]
+fn leader_failure_during_push_redelivers_with_same_id() {
+    simulator::test(async |world| {
+        let endpoint = Endpoint::start(&[Action::Hang], OK).await;
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/topics/t", json!({})).await;
+        let push = json!({ "url": endpoint.url, "timeout_seconds": 2 });
+        cluster.put(0, SUBSCRIPTION, json!({ "push": push })).await;
+        cluster.send(1, "/v1/topics/t/messages", "x").await;
+        let _ = endpoint.calls(1).await;
+        let leader = cluster.leader_of_topic(0, "t").await;
+        cluster.nodes[leader].kill().await;
+        let calls = endpoint.calls(2).await;
+        assert_eq!(calls[0].header("webhook-id"), calls[1].header("webhook-id"));
+        assert_eq!(calls[1].text(), "x");
+        let other = (leader + 1) % 3;
+        cluster
+            .until(other, SUBSCRIPTION, |view| {
+                view["stats"]["acked"] == 1 && view["stats"]["lag"] == 0
+            })
+            .await;
+        cluster.stop().await;
+    });
 }

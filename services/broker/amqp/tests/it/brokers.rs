@@ -1,21 +1,16 @@
 //! Brokers in the test's process, each with its own data directory.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use broker::Config;
 use chassis::clock::Clock;
 use chassis::testing::{Options, Running, token_entry};
-use futures_util::future::join_all;
-use reqwest::{Method, RequestBuilder};
+use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::{eventually, free_address};
 
 use crate::client::{Client, Handshake};
-
-/// Long enough that a stalled thread or disk causes no election.
-const ELECTION_MS: u64 = 2_000;
 
 /// A token with all roles. Each token is also its own name.
 pub(crate) const ADMIN: &str = "admin";
@@ -39,55 +34,23 @@ pub(crate) struct Setup {
     pub(crate) clock: Option<Clock>,
 }
 
-/// Starts three brokers, and waits until each has seen the others.
-pub(crate) async fn start_cluster() -> Vec<Broker> {
-    let mut configs: Vec<Config> = (1..=3).map(config).collect();
-    let mut peers = BTreeMap::new();
-    for config in &configs {
-        peers.insert(config.base.node.clone(), format!("http://{}", config.base.peer_listen));
-    }
-    for config in &mut configs {
-        config.cluster.members.initial_peers.clone_from(&peers);
-        config.cluster.members.election_ms = ELECTION_MS;
-    }
-    let setup = Setup::default();
-    let brokers = join_all(configs.into_iter().map(|config| Broker::launch(config, &setup))).await;
-    for broker in &brokers {
-        broker.wait_until_ready().await;
-        eventually("all brokers are up", async || {
-            let view = broker.get("/v1/cluster").await;
-            let listed = view["brokers"].as_array().into_iter().flatten();
-            if listed.filter(|broker| broker["up"] == true).count() == 3 {
-                Ok(())
-            } else {
-                Err(view)
-            }
-        })
-        .await;
-    }
-    brokers
-}
-
-fn config(number: usize) -> Config {
-    let mut config = Config::default();
-    config.base.node = format!("broker-{number}");
-    config.base.listen = free_address();
-    config.base.peer_listen = free_address();
-    config
-}
-
 impl Broker {
     pub(crate) async fn start() -> Self {
         Self::start_with(Setup::default()).await
     }
 
     pub(crate) async fn start_with(setup: Setup) -> Self {
-        let broker = Self::launch(config(1), &setup).await;
+        let mut config = Config::default();
+        config.base.node = "broker-1".to_owned();
+        config.base.listen = free_address();
+        config.base.peer_listen = free_address();
+        let broker = Self::launch(config, free_address(), &setup).await;
         broker.wait_until_ready().await;
         broker
     }
 
-    async fn launch(mut config: Config, setup: &Setup) -> Self {
+    /// Starts a broker that serves the protocol at `address`, and does not wait until it is ready.
+    pub(crate) async fn launch(mut config: Config, address: SocketAddr, setup: &Setup) -> Self {
         let directory = tempfile::tempdir().unwrap();
         config.base.data_dir = directory.path().join("data");
         if !setup.tokens.is_empty() {
@@ -97,7 +60,6 @@ impl Broker {
             std::fs::write(&file, tokens).unwrap();
             config.auth.tokens_file = file.to_str().unwrap().to_owned();
         }
-        let address = free_address();
         let mut settings = setup.settings.clone();
         settings["amqp"]["listen"] = json!([address.to_string()]);
         // A busy machine can stall a broker.
@@ -117,11 +79,9 @@ impl Broker {
         Self { running: running.unwrap(), address, _directory: directory }
     }
 
-    async fn wait_until_ready(&self) {
-        eventually("the broker is ready", async || {
-            self.request(Method::GET, "/readyz").send().await?.error_for_status()
-        })
-        .await;
+    pub(crate) async fn wait_until_ready(&self) {
+        eventually("the broker is ready", async || self.fetch("/readyz").await.error_for_status())
+            .await;
     }
 
     /// Connects as [`ADMIN`], and opens channel 1.
@@ -139,7 +99,11 @@ impl Broker {
     }
 
     pub(crate) async fn get(&self, path: &str) -> Value {
-        self.request(Method::GET, path).send().await.unwrap().json().await.unwrap()
+        self.fetch(path).await.json().await.unwrap()
+    }
+
+    async fn fetch(&self, path: &str) -> Response {
+        simulator::http::execute(self.request(Method::GET, path)).await.unwrap()
     }
 
     /// Returns the value of a series, or 0 if it does not exist.

@@ -8,9 +8,9 @@ use amqp::method::*;
 use amqp::session::FRAME_MAX;
 use amqp::{FieldTable, Frame, Payload, Properties};
 use bytes::{Bytes, BytesMut};
+use runtime::net::TcpStream;
 use testkit::TIMEOUT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub(crate) struct Handshake<'a> {

@@ -1,4 +1,4 @@
-//! Brokers in the test's process, each with its own data directory.
+//! Brokers in the test's process, each with its own data directory. A cluster is simulated.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,13 +8,15 @@ use chassis::testing::{Options, Running, token_entry};
 use futures_util::future::join_all;
 use kafka::protocol::apis::metadata::MetadataRequest;
 use serde_json::{Value, json};
+use simulator::{Machine, World};
 use tempfile::TempDir;
 use testkit::{eventually, free_address};
 
 use crate::client::Client;
 
-/// Long enough that a stalled thread or disk causes no election.
-const ELECTION_MS: u64 = 4_000;
+const HTTP_PORT: u16 = 7000;
+const PEER_PORT: u16 = 7001;
+pub(crate) const KAFKA_PORT: u16 = 9092;
 
 /// A token with all roles. Each token is also its own name.
 pub(crate) const ADMIN: &str = "admin";
@@ -41,26 +43,54 @@ pub(crate) fn listening_on(address: SocketAddr) -> Value {
     json!({ "listen": [address.to_string()], "initial_rebalance_delay_ms": 0 })
 }
 
-/// Starts a cluster with one broker for each `[kafka]` section.
-pub(crate) async fn start_cluster(sections: &[Value], auth: Auth) -> Vec<Broker> {
-    let mut configs = Vec::new();
-    let mut peers = BTreeMap::new();
-    for number in 1..=sections.len() {
+/// Adds the machines of a cluster to a simulation.
+pub(crate) fn three_machines(world: &World) -> [Machine; 3] {
+    [1, 2, 3].map(|number| world.machine(&format!("broker-{number}")))
+}
+
+/// Starts a broker on each machine, with the `[kafka]` section of the same index.
+pub(crate) async fn start_cluster(
+    machines: &[Machine],
+    sections: &[Value],
+    auth: Auth,
+) -> Vec<Member> {
+    let peer_url = |machine: &Machine| format!("http://{}", machine.address(PEER_PORT));
+    let peers: BTreeMap<_, _> =
+        machines.iter().map(|machine| (machine.name().to_owned(), peer_url(machine))).collect();
+    let starts = machines.iter().zip(sections).map(async |(machine, section)| {
         let mut config = Config::default();
-        config.base.node = format!("broker-{number}");
-        config.base.listen = free_address();
-        config.base.peer_listen = free_address();
-        peers.insert(config.base.node.clone(), format!("http://{}", config.base.peer_listen));
-        configs.push(config);
+        config.base.node = machine.name().to_owned();
+        config.base.listen = machine.address(HTTP_PORT);
+        config.base.peer_listen = machine.address(PEER_PORT);
+        config.cluster.members.initial_peers.clone_from(&peers);
+        let broker = machine.run(Broker::start(config, section, auth)).await;
+        Member { machine: machine.clone(), broker }
+    });
+    join_all(starts).await
+}
+
+/// Starts three brokers with the default listener, and also returns its addresses.
+pub(crate) async fn start_default_cluster(world: &World) -> (Vec<Member>, [SocketAddr; 3]) {
+    let machines = three_machines(world);
+    let addresses = machines.each_ref().map(|machine| machine.address(KAFKA_PORT));
+    (start_cluster(&machines, &addresses.map(listening_on), Auth::Off).await, addresses)
+}
+
+/// A broker of a simulated cluster.
+pub(crate) struct Member {
+    machine: Machine,
+    broker: Broker,
+}
+
+impl Member {
+    pub(crate) async fn stop(self) {
+        self.machine.run(self.broker.stop()).await;
     }
-    if sections.len() > 1 {
-        for config in &mut configs {
-            config.cluster.members.initial_peers.clone_from(&peers);
-            config.cluster.members.election_ms = ELECTION_MS;
-        }
+
+    /// Stops the broker without waiting for its clients.
+    pub(crate) async fn abort(self) {
+        self.machine.run(self.broker.running.abort()).await;
     }
-    let starts = configs.into_iter().zip(sections);
-    join_all(starts.map(|(config, section)| Broker::start(config, section, auth))).await
 }
 
 /// Returns the entry of a token with its SCRAM keys.
@@ -126,7 +156,11 @@ pub(crate) struct SingleBroker {
 
 pub(crate) async fn single_broker(auth: Auth) -> SingleBroker {
     let address = free_address();
-    let broker = start_cluster(&[listening_on(address)], auth).await.remove(0);
+    let mut config = Config::default();
+    config.base.node = "broker-1".to_owned();
+    config.base.listen = free_address();
+    config.base.peer_listen = free_address();
+    let broker = Broker::start(config, &listening_on(address), auth).await;
     let client = connect_when_ready(address, auth, 1).await;
     SingleBroker { broker, address, client }
 }

@@ -9,8 +9,8 @@ use kafka::protocol::apis::api_versions::{ApiVersion, ApiVersionsRequest};
 use kafka::protocol::apis::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use kafka::protocol::apis::sasl_handshake::SaslHandshakeRequest;
 use kafka::protocol::{ApiKey, Request, RequestHeader, Response, ResponseCode, apis};
+use runtime::net::TcpStream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 /// A response that takes longer fails the test.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);

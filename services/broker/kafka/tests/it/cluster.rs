@@ -27,10 +27,10 @@ use kafka::protocol::apis::offset_for_leader_epoch::{
 };
 use kafka::protocol::apis::resource_type;
 use kafka::protocol::{ResponseCode, Uuid};
-use testkit::{eventually, free_address};
+use testkit::eventually;
 
 use crate::brokers::{
-    Auth, SingleBroker, WRITER, connect_when_ready, listening_on, single_broker, start_cluster,
+    Auth, SingleBroker, WRITER, connect_when_ready, single_broker, start_default_cluster,
 };
 use crate::client::Client;
 use crate::requests::{batch, metadata_request, new_topic};
@@ -199,76 +199,88 @@ async fn cluster_has_identity_and_group_feature_but_no_acls_or_quotas() {
     broker.stop().await;
 }
 
-#[tokio::test]
-async fn metadata_finds_leaders_of_many_partitions_without_local_replica() {
-    const TOPICS: [&str; 3] = ["first", "second", "third"];
-    const PARTITIONS: i32 = 12;
-    let addresses = [(); 3].map(|()| free_address());
-    let brokers = start_cluster(&addresses.map(listening_on), Auth::Off).await;
-    let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
-    for name in TOPICS {
-        let code = client.try_create(new_topic(name, PARTITIONS).replication_factor(1)).await;
-        // The first election of a partition can outlast the request, which has stored the topic.
-        assert!(code == ResponseCode::NONE || code == ErrorCode::RequestTimedOut, "{code:?}");
-    }
-    for address in addresses {
-        let mut client = connect_when_ready(address, Auth::Off, 3).await;
-        let topics = eventually("every partition has a leader", async || {
-            let topics = client.call(MetadataRequest::default().topics(None)).await.topics;
-            let partitions = topics.iter().flat_map(|topic| &topic.partitions);
-            let led_count = partitions.filter(|partition| partition.leader_id >= 0).count();
-            let is_complete = led_count == TOPICS.len() * PARTITIONS as usize;
-            if is_complete { Ok(topics) } else { Err(format!("{topics:?}")) }
-        })
-        .await;
-        for topic in topics {
-            for (index, partition) in (0..).zip(topic.partitions) {
-                assert_eq!(partition.partition_index, index);
-                assert!(partition.replica_nodes.contains(&partition.leader_id), "{partition:?}");
+#[test]
+fn metadata_finds_leaders_of_many_partitions_without_local_replica() {
+    simulator::test(async |world| {
+        const TOPICS: [&str; 3] = ["first", "second", "third"];
+        const PARTITIONS: i32 = 12;
+        let (brokers, addresses) = start_default_cluster(&world).await;
+        let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
+        for name in TOPICS {
+            let code = client.try_create(new_topic(name, PARTITIONS).replication_factor(1)).await;
+            // The first election of a partition can outlast the request, which has stored the topic.
+            assert!(code == ResponseCode::NONE || code == ErrorCode::RequestTimedOut, "{code:?}");
+        }
+        for address in addresses {
+            let mut client = connect_when_ready(address, Auth::Off, 3).await;
+            let topics = eventually("every partition has a leader", async || {
+                let topics = client.call(MetadataRequest::default().topics(None)).await.topics;
+                let partitions = topics.iter().flat_map(|topic| &topic.partitions);
+                let led_count = partitions.filter(|partition| partition.leader_id >= 0).count();
+                let is_complete = led_count == TOPICS.len() * PARTITIONS as usize;
+                if is_complete { Ok(topics) } else { Err(format!("{topics:?}")) }
+            })
+            .await;
+            for topic in topics {
+                for (index, partition) in (0..).zip(topic.partitions) {
+                    assert_eq!(partition.partition_index, index);
+                    assert!(
+                        partition.replica_nodes.contains(&partition.leader_id),
+                        "{partition:?}"
+                    );
+                }
             }
         }
-    }
-    for broker in brokers {
-        broker.stop().await;
-    }
+        for broker in brokers {
+            broker.stop().await;
+        }
+    });
 }
 
-#[tokio::test]
-async fn reassignment_chooses_leader_but_moves_no_replica() {
-    let addresses = [(); 3].map(|()| free_address());
-    let brokers = start_cluster(&addresses.map(listening_on), Auth::Off).await;
-    let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
-    let mut replicas =
-        client.create("orders", 1).await.topics[0].partitions[0].replica_nodes.clone();
-    assert_eq!(replicas.len(), 3);
+#[test]
+fn reassignment_chooses_leader_but_moves_no_replica() {
+    simulator::test(async |world| {
+        let (brokers, addresses) = start_default_cluster(&world).await;
+        let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
+        let mut replicas =
+            client.create("orders", 1).await.topics[0].partitions[0].replica_nodes.clone();
+        assert_eq!(replicas.len(), 3);
 
-    assert_eq!(reassign(&mut client, None).await, ErrorCode::NoReassignmentInProgress);
-    for invalid in [Vec::new(), replicas[..2].to_vec(), vec![replicas[0]; 3], vec![1, 2, 99]] {
-        assert_eq!(reassign(&mut client, Some(invalid)).await, ErrorCode::InvalidReplicaAssignment);
-    }
-    assert_eq!(client.call(ListPartitionReassignmentsRequest::default()).await.topics, []);
+        assert_eq!(reassign(&mut client, None).await, ErrorCode::NoReassignmentInProgress);
+        for invalid in [Vec::new(), replicas[..2].to_vec(), vec![replicas[0]; 3], vec![1, 2, 99]] {
+            assert_eq!(
+                reassign(&mut client, Some(invalid)).await,
+                ErrorCode::InvalidReplicaAssignment
+            );
+        }
+        assert_eq!(client.call(ListPartitionReassignmentsRequest::default()).await.topics, []);
 
-    replicas.reverse();
-    eventually("the first replica is the preferred leader, and leads", async || {
-        let reassigned = reassign(&mut client, Some(replicas.clone())).await;
-        let partition =
-            client.call(metadata_request("orders")).await.topics.remove(0).partitions.remove(0);
-        let elected = elect(&mut client, 0).await;
-        let has_moved = reassigned == ResponseCode::NONE
-            && partition.leader_id == replicas[0]
-            && partition.replica_nodes[0] == replicas[0]
-            && elected == ErrorCode::ElectionNotNeeded;
-        if has_moved { Ok(()) } else { Err(format!("{reassigned:?} {partition:?} {elected:?}")) }
-    })
-    .await;
-    assert_eq!(elect(&mut client, 1).await, ErrorCode::UnknownTopicOrPartition);
+        replicas.reverse();
+        eventually("the first replica is the preferred leader, and leads", async || {
+            let reassigned = reassign(&mut client, Some(replicas.clone())).await;
+            let partition =
+                client.call(metadata_request("orders")).await.topics.remove(0).partitions.remove(0);
+            let elected = elect(&mut client, 0).await;
+            let has_moved = reassigned == ResponseCode::NONE
+                && partition.leader_id == replicas[0]
+                && partition.replica_nodes[0] == replicas[0]
+                && elected == ErrorCode::ElectionNotNeeded;
+            if has_moved {
+                Ok(())
+            } else {
+                Err(format!("{reassigned:?} {partition:?} {elected:?}"))
+            }
+        })
+        .await;
+        assert_eq!(elect(&mut client, 1).await, ErrorCode::UnknownTopicOrPartition);
 
-    let metadata = TopicData::default()
-        .topic_name(METADATA_TOPIC.into())
-        .partitions(vec![PartitionData::default()]);
-    let quorum = client.call(DescribeQuorumRequest::default().topics(vec![metadata])).await;
-    assert_eq!(quorum.topics[0].partitions[0].current_voters.len(), 3);
-    for broker in brokers {
-        broker.stop().await;
-    }
+        let metadata = TopicData::default()
+            .topic_name(METADATA_TOPIC.into())
+            .partitions(vec![PartitionData::default()]);
+        let quorum = client.call(DescribeQuorumRequest::default().topics(vec![metadata])).await;
+        assert_eq!(quorum.topics[0].partitions[0].current_voters.len(), 3);
+        for broker in brokers {
+            broker.stop().await;
+        }
+    });
 }

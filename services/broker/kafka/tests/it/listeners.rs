@@ -6,9 +6,13 @@ use kafka::ErrorCode;
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::metadata::MetadataResponse;
 use serde_json::{Value, json};
-use testkit::{eventually, free_address};
+use simulator::Machine;
+use testkit::eventually;
 
-use crate::brokers::{Auth, CONSUMER, WRITER, connect_when_ready, listening_on, start_cluster};
+use crate::brokers::{
+    Auth, CONSUMER, KAFKA_PORT, WRITER, connect_when_ready, listening_on, start_cluster,
+    three_machines,
+};
 use crate::client::Client;
 use crate::groups::{GROUP, commit, committed, join_alone};
 use crate::requests::{batch, fetch_request, produce_request, values};
@@ -25,6 +29,10 @@ struct Listeners {
 }
 
 impl Listeners {
+    fn on(machine: &Machine) -> Self {
+        Self { internal: machine.address(KAFKA_PORT), host: machine.address(KAFKA_PORT + 1) }
+    }
+
     fn section(&self, number: usize) -> Value {
         let mut section = listening_on(self.internal);
         section["advertise"] = json!(format!("broker-{number}:9092"));
@@ -50,78 +58,87 @@ async fn log_in_at_leader(metadata: &MetadataResponse, token: &str) -> Client {
     log_in(&leader.host, leader.port, token).await
 }
 
-#[tokio::test]
-async fn three_brokers_with_tokens_advertise_addresses_of_clients_listener() {
-    let nodes = [(); 3].map(|()| Listeners { internal: free_address(), host: free_address() });
-    let sections: Vec<_> = (1..).zip(&nodes).map(|(number, node)| node.section(number)).collect();
-    let brokers = start_cluster(&sections, Auth::Tokens).await;
-    let mut admin = connect_when_ready(nodes[0].host, Auth::Tokens, 3).await;
-    let mut metadata = admin.create("orders", 1).await;
+#[test]
+fn three_brokers_with_tokens_advertise_addresses_of_clients_listener() {
+    simulator::test(async |world| {
+        let machines = three_machines(&world);
+        let nodes = machines.each_ref().map(Listeners::on);
+        let sections: Vec<_> =
+            (1..).zip(&nodes).map(|(number, node)| node.section(number)).collect();
+        let brokers = start_cluster(&machines, &sections, Auth::Tokens).await;
+        let mut admin = connect_when_ready(nodes[0].host, Auth::Tokens, 3).await;
+        let mut metadata = admin.create("orders", 1).await;
 
-    // The brokers get their IDs when they register, which can happen in any order.
-    let listed = listed_addresses(&metadata);
-    let mut by_id: Vec<_> = (1..).zip(&nodes).collect();
-    by_id.sort_by_key(|(_, node)| listed.iter().position(|host| *host == node.host.to_string()));
-    let internal_addresses: Vec<_> =
-        by_id.iter().map(|(number, _)| format!("broker-{number}:9092")).collect();
-    let host_addresses: Vec<_> = by_id.iter().map(|(_, node)| node.host.to_string()).collect();
-    for node in &nodes {
-        for (address, expected) in
-            [(node.internal, &internal_addresses), (node.host, &host_addresses)]
-        {
-            let mut client = connect_when_ready(address, Auth::Tokens, 3).await;
-            assert_eq!(&listed_addresses(&client.wait_for_leaders("orders").await), expected);
-            let coordinator = client.find_coordinator(GROUP).await;
-            let found = format!("{}:{}", coordinator.host, coordinator.port);
-            assert_eq!(found, expected[coordinator.node_id as usize - 1]);
+        // The brokers get their IDs when they register, which can happen in any order.
+        let listed = listed_addresses(&metadata);
+        let mut by_id: Vec<_> = (1..).zip(&nodes).collect();
+        by_id
+            .sort_by_key(|(_, node)| listed.iter().position(|host| *host == node.host.to_string()));
+        let internal_addresses: Vec<_> =
+            by_id.iter().map(|(number, _)| format!("broker-{number}:9092")).collect();
+        let host_addresses: Vec<_> = by_id.iter().map(|(_, node)| node.host.to_string()).collect();
+        for node in &nodes {
+            for (address, expected) in
+                [(node.internal, &internal_addresses), (node.host, &host_addresses)]
+            {
+                let mut client = connect_when_ready(address, Auth::Tokens, 3).await;
+                assert_eq!(&listed_addresses(&client.wait_for_leaders("orders").await), expected);
+                let coordinator = client.find_coordinator(GROUP).await;
+                let found = format!("{}:{}", coordinator.host, coordinator.port);
+                assert_eq!(found, expected[coordinator.node_id as usize - 1]);
+            }
         }
-    }
 
-    // Only the leader accepts a batch. Like a real client, this one follows a change of the leader.
-    eventually("the leader stores the batch", async || {
-        metadata = admin.wait_for_leaders("orders").await;
-        let mut writer = log_in_at_leader(&metadata, WRITER).await;
-        writer.produce("orders", batch(&["a"])).await.error_code == ResponseCode::NONE
-    })
-    .await;
-    let leader_id = metadata.topics[0].partitions[0].leader_id;
-    let follower = metadata.brokers.iter().find(|broker| broker.node_id != leader_id).unwrap();
-    let mut misdirected = log_in(&follower.host, follower.port, CONSUMER).await;
-    assert_eq!(misdirected.fetch("orders", 0).await.error_code, ErrorCode::NotLeaderOrFollower);
-    let mut consumer = log_in_at_leader(&metadata, CONSUMER).await;
-    assert_eq!(values(&consumer.fetch("orders", 0).await), ["a"]);
+        // Only the leader accepts a batch. Like a real client, this one follows a change of the leader.
+        eventually("the leader stores the batch", async || {
+            metadata = admin.wait_for_leaders("orders").await;
+            let mut writer = log_in_at_leader(&metadata, WRITER).await;
+            writer.produce("orders", batch(&["a"])).await.error_code == ResponseCode::NONE
+        })
+        .await;
+        let leader_id = metadata.topics[0].partitions[0].leader_id;
+        let follower = metadata.brokers.iter().find(|broker| broker.node_id != leader_id).unwrap();
+        let mut misdirected = log_in(&follower.host, follower.port, CONSUMER).await;
+        assert_eq!(misdirected.fetch("orders", 0).await.error_code, ErrorCode::NotLeaderOrFollower);
+        let mut consumer = log_in_at_leader(&metadata, CONSUMER).await;
+        assert_eq!(values(&consumer.fetch("orders", 0).await), ["a"]);
 
-    let coordinator = consumer.find_coordinator(GROUP).await;
-    let mut member = log_in(&coordinator.host, coordinator.port, CONSUMER).await;
-    let joined = join_alone(&mut member).await;
-    assert_eq!(commit(&mut member, &joined, &[0], 1).await, [ResponseCode::NONE]);
-    assert_eq!(committed(&mut member, None).await, [1]);
-    for broker in brokers {
-        broker.running.abort().await;
-    }
+        let coordinator = consumer.find_coordinator(GROUP).await;
+        let mut member = log_in(&coordinator.host, coordinator.port, CONSUMER).await;
+        let joined = join_alone(&mut member).await;
+        assert_eq!(commit(&mut member, &joined, &[0], 1).await, [ResponseCode::NONE]);
+        assert_eq!(committed(&mut member, None).await, [1]);
+        for broker in brokers {
+            broker.abort().await;
+        }
+    });
 }
 
 /// Brokers of release 0.2.0 also lack the named listener.
-#[tokio::test]
-async fn only_broker_with_named_listener_forwards_to_other_leaders() {
-    let address = free_address();
-    let named_only = json!({ "listeners": { "host": { "listen": [address.to_string()] } } });
-    let brokers = start_cluster(&[json!({}), named_only, json!({})], Auth::Off).await;
-    let mut client = connect_when_ready(address, Auth::Off, 1).await;
-    let metadata = client.create("orders", 3).await;
-    assert_eq!(listed_addresses(&metadata), [address.to_string()]);
-    for partition in &metadata.topics[0].partitions {
-        let index = partition.partition_index;
-        assert_eq!(partition.leader_id, metadata.brokers[0].node_id);
-        client.send(produce_request("orders", index, batch(&["a"]))).await;
-        assert_eq!(client.receive_produced().await.base_offset, 0);
-        // The forwarding broker can apply the batch before its leader does, so the fetch must wait.
-        client.send(fetch_request("orders", index, 0).max_wait_ms(FETCH_WAIT_MS)).await;
-        assert_eq!(values(&client.receive_fetched().await), ["a"]);
-    }
-    assert_eq!(client.find_coordinator(GROUP).await.port, i32::from(address.port()));
-    join_alone(&mut client).await;
-    for broker in brokers {
-        broker.running.abort().await;
-    }
+#[test]
+fn only_broker_with_named_listener_forwards_to_other_leaders() {
+    simulator::test(async |world| {
+        let machines = three_machines(&world);
+        let address = machines[1].address(KAFKA_PORT);
+        let named_only = json!({ "listeners": { "host": { "listen": [address.to_string()] } } });
+        let brokers =
+            start_cluster(&machines, &[json!({}), named_only, json!({})], Auth::Off).await;
+        let mut client = connect_when_ready(address, Auth::Off, 1).await;
+        let metadata = client.create("orders", 3).await;
+        assert_eq!(listed_addresses(&metadata), [address.to_string()]);
+        for partition in &metadata.topics[0].partitions {
+            let index = partition.partition_index;
+            assert_eq!(partition.leader_id, metadata.brokers[0].node_id);
+            client.send(produce_request("orders", index, batch(&["a"]))).await;
+            assert_eq!(client.receive_produced().await.base_offset, 0);
+            // The forwarding broker can apply the batch before its leader does, so the fetch must wait.
+            client.send(fetch_request("orders", index, 0).max_wait_ms(FETCH_WAIT_MS)).await;
+            assert_eq!(values(&client.receive_fetched().await), ["a"]);
+        }
+        assert_eq!(client.find_coordinator(GROUP).await.port, i32::from(address.port()));
+        join_alone(&mut client).await;
+        for broker in brokers {
+            broker.abort().await;
+        }
+    });
 }

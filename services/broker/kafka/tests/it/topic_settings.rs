@@ -22,10 +22,9 @@ use kafka::protocol::apis::incremental_alter_configs::{
 };
 use kafka::protocol::apis::resource_type;
 use kafka::protocol::{ApiKey, ResponseCode, Uuid};
-use testkit::free_address;
 
 use crate::brokers::{
-    Auth, SingleBroker, connect_when_ready, listening_on, single_broker, start_cluster,
+    Auth, SingleBroker, connect_when_ready, single_broker, start_default_cluster,
 };
 use crate::client::Client;
 use crate::requests::new_topic;
@@ -208,35 +207,38 @@ async fn broker_describes_only_itself() {
     broker.stop().await;
 }
 
-#[tokio::test]
-async fn two_replicas_become_three_and_assignment_selects_broker() {
-    let addresses = [free_address(), free_address(), free_address()];
-    let brokers = start_cluster(&addresses.map(listening_on), Auth::Off).await;
-    let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
-    let two =
-        CreateTopicsRequest::default().topics(vec![new_topic("two", 1).replication_factor(2)]);
-    assert_eq!(client.call(two.validate_only(true)).await.topics[0].replication_factor, 3);
+#[test]
+fn two_replicas_become_three_and_assignment_selects_broker() {
+    simulator::test(async |world| {
+        let (brokers, addresses) = start_default_cluster(&world).await;
+        let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
+        let two =
+            CreateTopicsRequest::default().topics(vec![new_topic("two", 1).replication_factor(2)]);
+        assert_eq!(client.call(two.validate_only(true)).await.topics[0].replication_factor, 3);
 
-    let assigned = |partition, broker_ids: &[i32]| {
-        let assignment = CreatableReplicaAssignment::default()
-            .partition_index(partition)
-            .broker_ids(broker_ids.to_vec());
-        let topic = topic_with("orders", &[("cleanup.policy", "compact")]);
-        topic.num_partitions(-1).assignments(vec![assignment])
-    };
-    for invalid in [assigned(1, &[1]), assigned(0, &[4]), assigned(0, &[1, 1]), assigned(0, &[])] {
-        assert_eq!(client.try_create(invalid).await, ErrorCode::InvalidReplicaAssignment);
-    }
-    assert_eq!(client.try_create(assigned(0, &[3])).await, ResponseCode::NONE);
-    let added = vec![CreatePartitionsAssignment::default().broker_ids(vec![2])];
-    let grow = CreatePartitionsTopic::default().name("orders".into()).count(2);
-    let grow = CreatePartitionsRequest::default().topics(vec![grow.assignments(Some(added))]);
-    assert_eq!(client.call(grow).await.results[0].error_code, ResponseCode::NONE);
-    let partitions = client.wait_for_leaders("orders").await.topics.remove(0).partitions;
-    let replicas: Vec<_> =
-        partitions.into_iter().map(|partition| partition.replica_nodes).collect();
-    assert_eq!(replicas, [[3], [2]]);
-    for broker in brokers {
-        broker.stop().await;
-    }
+        let assigned = |partition, broker_ids: &[i32]| {
+            let assignment = CreatableReplicaAssignment::default()
+                .partition_index(partition)
+                .broker_ids(broker_ids.to_vec());
+            let topic = topic_with("orders", &[("cleanup.policy", "compact")]);
+            topic.num_partitions(-1).assignments(vec![assignment])
+        };
+        for invalid in
+            [assigned(1, &[1]), assigned(0, &[4]), assigned(0, &[1, 1]), assigned(0, &[])]
+        {
+            assert_eq!(client.try_create(invalid).await, ErrorCode::InvalidReplicaAssignment);
+        }
+        assert_eq!(client.try_create(assigned(0, &[3])).await, ResponseCode::NONE);
+        let added = vec![CreatePartitionsAssignment::default().broker_ids(vec![2])];
+        let grow = CreatePartitionsTopic::default().name("orders".into()).count(2);
+        let grow = CreatePartitionsRequest::default().topics(vec![grow.assignments(Some(added))]);
+        assert_eq!(client.call(grow).await.results[0].error_code, ResponseCode::NONE);
+        let partitions = client.wait_for_leaders("orders").await.topics.remove(0).partitions;
+        let replicas: Vec<_> =
+            partitions.into_iter().map(|partition| partition.replica_nodes).collect();
+        assert_eq!(replicas, [[3], [2]]);
+        for broker in brokers {
+            broker.stop().await;
+        }
+    });
 }

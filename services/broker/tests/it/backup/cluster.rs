@@ -4,14 +4,15 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{SNAPSHOT, payloads, restore, restore_into};
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _};
+use crate::cluster_fixture::Cluster;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, problem};
 
 /// Queues with one replica each, so that every broker hosts one of them.
 const UNREPLICATED: [&str; 3] = ["a", "b", "c"];
 
 async fn start_populated() -> Cluster {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_real().await;
     for queue in UNREPLICATED {
         cluster.put(0, &format!("/v1/queues/{queue}"), json!({ "replicas": 1 })).await;
     }

@@ -4,12 +4,13 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::{SNAPSHOT, payloads, start_restored};
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, send_idempotent};
+use crate::cluster_fixture::Cluster;
+use crate::requests::{SendRequest as _, send_idempotent};
 use crate::server::read;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_broker_routes_and_forwards_as_cluster_did() {
-    let old = Cluster::start().await;
+    let old = Cluster::start_real().await;
     old.put(0, "/v1/topics/t", json!({})).await;
     old.put(0, "/v1/queues/q", json!({})).await;
     let exchange = old.put(1, "/v1/exchanges/x", json!({ "type": "topic" })).await;

@@ -5,10 +5,11 @@ use std::process::Command;
 use broker::Config;
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
-use testkit::eventually;
 
 use super::{payloads, to, to_queue};
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, send_idempotent};
+use crate::cluster_fixture::Cluster;
+use crate::poll::eventually;
+use crate::requests::{SendRequest as _, send_idempotent};
 use crate::server::{Broker, corrupt_wal, read};
 
 const QUEUE: &str = "/v1/queues/w1%40host";
@@ -104,24 +105,26 @@ async fn salvaged_broker_keeps_routing_and_queue_options() {
     new.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forced_broker_keeps_routing_and_queue_options() {
-    fn pipeline(cluster: &Cluster) -> Pipeline<impl Fn(Method, &str) -> RequestBuilder> {
-        Pipeline(|method, path: &str| cluster.request(0, method, path))
-    }
-    let mut cluster = Cluster::start().await;
-    pipeline(&cluster).create().await;
-    pipeline(&cluster).publish_last(&["1"]).await;
-    // With one broker down, every commit needs the survivor.
-    cluster.nodes[2].kill().await;
-    pipeline(&cluster).publish_last(&["1", "2"]).await;
-    let settings = pipeline(&cluster).settings().await;
-    for node in [0, 1] {
-        cluster.nodes[node].kill().await;
-    }
+#[test]
+fn forced_broker_keeps_routing_and_queue_options() {
+    simulator::test(async |world| {
+        fn pipeline(cluster: &Cluster) -> Pipeline<impl Fn(Method, &str) -> RequestBuilder> {
+            Pipeline(|method, path: &str| cluster.request(0, method, path))
+        }
+        let mut cluster = Cluster::start(&world).await;
+        pipeline(&cluster).create().await;
+        pipeline(&cluster).publish_last(&["1"]).await;
+        // With one broker down, every commit needs the survivor.
+        cluster.nodes[2].kill().await;
+        pipeline(&cluster).publish_last(&["1", "2"]).await;
+        let settings = pipeline(&cluster).settings().await;
+        for node in [0, 1] {
+            cluster.nodes[node].kill().await;
+        }
 
-    cluster.nodes[0].start_forced().await;
-    assert_eq!(pipeline(&cluster).settings().await, settings);
-    pipeline(&cluster).publish_last(&["1", "2", "3"]).await;
-    cluster.stop().await;
+        cluster.nodes[0].start_forced().await;
+        assert_eq!(pipeline(&cluster).settings().await, settings);
+        pipeline(&cluster).publish_last(&["1", "2", "3"]).await;
+        cluster.stop().await;
+    });
 }

@@ -8,32 +8,40 @@ mod wire;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use testkit::{Link, eventually};
+use simulator::World;
 
 use self::client::Client;
 use crate::cluster_fixture::Cluster;
+use crate::cluster_node::Node;
+use crate::poll::eventually;
+use crate::requests::SendRequest as _;
 
 fn settings() -> Value {
     json!({ "nats": { "listen": ["127.0.0.1:0"] } })
 }
 
-/// Starts `count` brokers behind relays, and waits until each is linked with all others.
-async fn start(count: usize) -> Cluster {
-    let cluster = Cluster::start_behind_relays(count, &settings()).await;
+/// Starts `count` brokers, and waits until each is linked with all others.
+async fn start(world: &World, count: usize) -> Cluster {
+    let cluster = Cluster::start_with_settings(world, count, &settings()).await;
     until_all_linked(&cluster).await;
     cluster
 }
 
-/// Changes the state of all connections between the brokers.
-fn set_network(cluster: &Cluster, link: Link) {
+/// Resets and refuses the connections that other brokers dial to `node`, or accepts them again.
+fn set_dials_rejected(node: &Node, is_rejected: bool) {
+    node.machine().set_port_rejected(node.peer_listen.port(), is_rejected);
+}
+
+/// Like [`set_dials_rejected`], for all brokers.
+fn set_all_dials_rejected(cluster: &Cluster, is_rejected: bool) {
     for node in &cluster.nodes {
-        node.set_peer_traffic(link);
+        set_dials_rejected(node, is_rejected);
     }
 }
 
 /// Returns the values of all series of a metric.
 async fn series(cluster: &Cluster, node: usize, metric: &str) -> Vec<f64> {
-    let response = cluster.request(node, Method::GET, "/metrics").send().await.unwrap();
+    let response = cluster.request(node, Method::GET, "/metrics").send_once().await.unwrap();
     let text = response.text().await.unwrap();
     let samples = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(metric));
     samples.map(|line| line.rsplit(' ').next().unwrap().parse().unwrap()).collect()

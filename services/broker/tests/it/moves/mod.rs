@@ -5,8 +5,8 @@ mod deletion;
 mod topologies;
 
 use serde_json::{Value, json};
-use testkit::eventually;
 
+use crate::poll::eventually;
 use crate::server::{Broker, data, read};
 
 fn path(queue: &str) -> String {

@@ -4,7 +4,7 @@
 //! 2. Every queue drains once the consumers acknowledge.
 //!
 //! The dead letters of each queue go to a random queue, so most topologies have cycles. The seed selects
-//! the topology and the requests, but not the broker's timing.
+//! the topology, the requests and the broker's timing.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +13,10 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use reqwest::Method;
 use serde_json::{Value, json};
-use testkit::eventually;
 
 use super::{bind, consume, path, send_all};
+use crate::poll::eventually;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, data};
 
 const QUEUES: [&str; 4] = ["a", "b", "c", "d"];
@@ -31,18 +32,20 @@ struct Run {
     acknowledged: BTreeSet<String>,
 }
 
-#[tokio::test]
-async fn random_topologies_account_for_every_message_and_drain() {
+#[test]
+fn random_topologies_account_for_every_message_and_drain() {
     for seed in sim::costly_seeds(20) {
-        let mut run = Run::start(seed).await;
-        for step in 0..STEPS {
-            if step == STEPS / 2 {
-                run.broker = run.broker.restart().await;
+        simulator::run(seed, async |_| {
+            let mut run = Run::start(seed).await;
+            for step in 0..STEPS {
+                if step == STEPS / 2 {
+                    run.broker = run.broker.restart().await;
+                }
+                run.step().await;
             }
-            run.step().await;
-        }
-        run.drain().await;
-        run.broker.stop().await;
+            run.drain().await;
+            run.broker.stop().await;
+        });
     }
 }
 
@@ -217,7 +220,7 @@ impl Run {
         // The queue can be gone before the response, and the stream's consumer leaves with it.
         let mut ending = tokio::task::JoinSet::new();
         #[expect(clippy::disallowed_methods, reason = "the test's client is not a node")]
-        ending.spawn(async move { request.send().await.map(drop) });
+        ending.spawn(async move { request.send_once().await.map(drop) });
         self.broker.until_status(Method::GET, &path(QUEUE), 404).await;
     }
 

@@ -17,7 +17,8 @@ use reqwest::{Method, RequestBuilder, Response};
 use tempfile::TempDir;
 use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, SendWhenAvailable as _};
+use crate::cluster_fixture::Cluster;
+use crate::requests::SendRequest as _;
 use crate::server::Broker;
 
 /// A broker to which the archiver sends its requests.

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::{Archive, separate_in_time, until_time};
 use crate::backup::content::{assert_populated, populate};
 use crate::backup::payloads;
-use crate::cluster_fixture::{Cluster, send_idempotent};
+use crate::cluster_fixture::Cluster;
+use crate::requests::send_idempotent;
 use crate::server::{Broker, data, problem};
 
 async fn delete(broker: &Broker, path: &str) {
@@ -18,7 +19,7 @@ async fn delete(broker: &Broker, path: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_is_restored_to_before_purge_under_load_and_through_leader_kill() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_real().await;
     cluster.put(0, "/v1/queues/jobs", json!({})).await;
     let killed = cluster.leader_of(0, "jobs").await;
     let first = (killed + 1) % 3;
@@ -154,7 +155,7 @@ async fn leases_delays_and_deduplication_are_restored_and_later_ids_are_not_reus
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queues_that_exist_only_between_two_polls_are_archived_from_any_broker() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_real().await;
     let mut archive = Archive::start(&(&cluster, 0)).await;
     // Each broker hosts one of the unreplicated queues.
     let queues = [("a", 1), ("b", 1), ("c", 1), ("shared", 3)];
@@ -178,7 +179,7 @@ async fn queues_that_exist_only_between_two_polls_are_archived_from_any_broker()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_of_queue_that_moves_between_two_polls_are_archived() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_real().await;
     cluster.put(0, "/v1/queues/q", json!({ "replicas": 1 })).await;
     let host = cluster.leader_of(0, "q").await;
     let mut archive = Archive::start(&(&cluster, 0)).await;
@@ -201,14 +202,14 @@ async fn entries_of_queue_that_moves_between_two_polls_are_archived() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_letter_is_not_lost_if_clock_of_its_source_is_behind() {
     const BEHIND_MS: u64 = 800;
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_real().await;
     cluster.put(0, "/v1/queues/dead", json!({ "replicas": 1 })).await;
     let settings = json!({ "replicas": 1, "max_deliveries": 1, "dead_letter": "dead" });
     cluster.put(0, "/v1/queues/jobs", settings).await;
     let source = cluster.leader_of(0, "jobs").await;
     let target = cluster.leader_of(0, "dead").await;
     assert_ne!(source, target);
-    cluster.nodes[source].clock.shift(-BEHIND_MS.cast_signed());
+    cluster.nodes[source].set_clock_offset(-BEHIND_MS.cast_signed());
     cluster.send_retrying(source, "/v1/queues/jobs/messages", "job").await;
     let mut archive = Archive::start(&(&cluster, target)).await;
     // From then on, the slow clock is past the checkpoint too.
