@@ -72,6 +72,16 @@ pub enum Mutant {
     LeavingForgets,
     /// A node that discarded its log votes as if it had never had one.
     ForgottenIgnored,
+    /// The leader resends all unacknowledged entries to a follower that is only slow.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    RetransmitsOnSilence,
+    /// Each newer snapshot replaces an unfinished installation.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    InstallSuperseded,
 }
 
 ::mutants::switch!(Mutant);

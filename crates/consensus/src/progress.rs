@@ -23,6 +23,8 @@ pub(crate) struct InFlight {
     appends: VecDeque<SentAppend>,
     /// The total size of `appends`.
     bytes: usize,
+    /// In [`Mode::Probe`]: a receipt check follows the entries of the probe.
+    is_checked: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -53,6 +55,10 @@ impl InFlight {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.appends.is_empty()
+    }
+
+    fn last(&self) -> Option<Index> {
+        self.appends.back().map(|append| append.last)
     }
 
     pub(crate) fn has_capacity(&self, max_appends: usize, max_bytes: usize) -> bool {
@@ -141,15 +147,36 @@ impl Progress {
         self.next = next.max(self.matched.next());
     }
 
-    /// Resends everything unacknowledged, because it may have been lost.
-    pub(crate) fn retry(&mut self) {
+    /// Resends everything unacknowledged, because its connection has closed.
+    pub(crate) fn retransmit(&mut self) {
         match self.mode {
             Mode::Probe | Mode::Snapshot(_) => {
                 self.paused = false;
                 self.must_send = true;
+                self.in_flight.clear();
             }
             Mode::Replicate => self.probe_from(self.matched.next()),
         }
+    }
+
+    /// Forces an append that continues after the last entry sent, even an empty one.
+    ///
+    /// Silence does not show a loss, because the link or the follower's disk may be slow. This append
+    /// travels behind the earlier ones, so the follower rejects it only if one of them was lost. That
+    /// costs one round trip after a loss, whereas a retransmission would add to the backlog of a slow link.
+    pub(crate) fn check_receipt(&mut self) {
+        if mutants::is(Mutant::RetransmitsOnSilence) {
+            return self.retransmit();
+        }
+        self.paused = false;
+        self.must_send = true;
+        self.in_flight.is_checked = self.mode == Mode::Probe && !self.in_flight.is_empty();
+    }
+
+    /// Returns the last index of a probe whose receipt is being checked. Until the reply, the leader
+    /// sends only empty appends after that index.
+    pub(crate) fn checked_probe_end(&self) -> Option<Index> {
+        self.in_flight.last().filter(|_| self.in_flight.is_checked)
     }
 
     /// Waits for the follower to install a snapshot. A follower finishes the download that it has

@@ -68,14 +68,14 @@ impl Leader {
     pub(super) fn force_append(&mut self, node: NodeId) {
         if let Some(progress) = self.peer(node) {
             progress.reachable = true;
-            progress.retry();
+            progress.check_receipt();
         }
     }
 
     /// Retransmits to `node`, if it is reachable.
-    pub(super) fn retry(&mut self, node: NodeId) {
+    pub(super) fn retransmit(&mut self, node: NodeId) {
         if let Some(progress) = self.peer(node).filter(|progress| progress.reachable) {
-            progress.retry();
+            progress.retransmit();
         }
     }
 
@@ -208,7 +208,10 @@ impl Raft {
             AppendOutcome::Rejected { prev_index, hint_index, hint_term } => {
                 // Ignore a rejection of an append that has been superseded.
                 let is_current = match progress.mode {
-                    Mode::Probe => progress.next == prev_index.next(),
+                    Mode::Probe => {
+                        progress.next == prev_index.next()
+                            || progress.checked_probe_end() == Some(prev_index)
+                    }
                     Mode::Replicate => progress.matched < prev_index,
                     Mode::Snapshot(_) => false,
                 };

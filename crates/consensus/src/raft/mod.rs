@@ -51,7 +51,8 @@ pub struct Config {
     /// Selects the voter that campaigns first after a leader failure. All members of a group must
     /// use the same value. Different values per group spread the new leaders across nodes.
     pub first_in_turn: u64,
-    /// Retransmission timeout for unacknowledged messages.
+    /// Time without a reply after which the leader checks whether a follower has received its appends,
+    /// and repeats its other messages.
     pub retry_ms: u64,
     /// Size limit of the entries in one append. A single entry may exceed it.
     pub max_append_bytes: usize,
@@ -147,8 +148,8 @@ pub struct Raft {
     /// Nodes that the host reports as down.
     unreachable: NodeSet,
     now_ms: u64,
-    /// The group's only timer. Depending on the role, it starts an election, retransmits, or fails
-    /// forwarded reads.
+    /// The group's only timer. Depending on the role, it starts an election, checks for lost
+    /// messages, or fails forwarded reads.
     deadline_ms: Option<u64>,
     random: u64,
     /// Writes in progress, and the messages that wait for them.
@@ -248,7 +249,12 @@ impl Raft {
     pub fn handle_node_up(&mut self, node: NodeId, restarted: bool) {
         self.unreachable.remove(&node);
         match &mut self.role {
-            Role::Leader(leader) => leader.force_append(node),
+            Role::Leader(leader) => {
+                leader.force_append(node);
+                if restarted {
+                    leader.retransmit(node);
+                }
+            }
             _ if restarted && self.leader == Some(node) => self.lose_leader(),
             _ => {}
         }
@@ -257,7 +263,7 @@ impl Raft {
     /// Reports a new connection to `node`. Recent messages to it may have been lost.
     pub fn handle_connected(&mut self, node: NodeId) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.retry(node);
+            leader.retransmit(node);
         }
     }
 

@@ -2,6 +2,9 @@
 //!
 //! Appends are built only during a flush. Entries proposed together are therefore sent together,
 //! and a new commit index is piggybacked on entries where possible.
+//!
+//! **Invariant:** the leader sends an entry again only after a rejection, a new connection or a restart
+//! of the follower, or once when a probe succeeds. A timeout only checks the receipt.
 
 use super::{Raft, Role};
 use crate::effect::Effect;
@@ -9,6 +12,7 @@ use crate::entry::Entry;
 use crate::ids::{Index, NodeId, Term};
 use crate::log::Slice;
 use crate::message::{Append, Message, SnapshotOffer};
+use crate::mutants::{self, Mutant};
 use crate::progress::{Mode, Progress};
 
 impl Raft {
@@ -47,7 +51,8 @@ impl Raft {
         if progress.paused {
             return false;
         }
-        let prev_index = Index(progress.next.0 - 1);
+        let probe_end = progress.checked_probe_end();
+        let prev_index = probe_end.unwrap_or(Index(progress.next.0 - 1));
         let awaits_snapshot = matches!(progress.mode, Mode::Snapshot(_));
         let prev_term = match self.log.term(prev_index) {
             Some(term) if !awaits_snapshot => term,
@@ -57,7 +62,7 @@ impl Raft {
         let has_capacity = progress
             .in_flight
             .has_capacity(config.max_in_flight_appends, config.max_in_flight_bytes);
-        let has_entries = progress.next <= last && has_capacity;
+        let has_entries = progress.next <= last && has_capacity && probe_end.is_none();
         let needs_empty_append =
             progress.must_send || progress.sent_commit < commit.min(prev_index);
         let entries =
@@ -104,7 +109,7 @@ impl Raft {
         let Some(progress) = leader.peer(to) else { return false };
         progress.await_snapshot(snapshot.index, self.log.base());
         let term = self.hard_state.term;
-        let message = match progress.is_installing {
+        let message = match progress.is_installing && !mutants::is(Mutant::InstallSuperseded) {
             // Every log matches at index 0, so the reply reports the state of the installation.
             true => Message::Append(Append {
                 term,
@@ -119,15 +124,15 @@ impl Raft {
         false
     }
 
-    /// Handles the leader's retry timer: retransmits to followers that have not replied since it
-    /// last fired.
+    /// Handles the leader's retry timer: checks the receipt at followers that have not replied since
+    /// it last fired.
     pub(super) fn handle_retry_timeout(&mut self) {
         let last = self.log.last();
         let commit = self.commit();
         let Role::Leader(leader) = &mut self.role else { return };
         for progress in leader.peers.values_mut() {
             if !progress.recently_active && progress.is_waiting(last, commit) {
-                progress.retry();
+                progress.check_receipt();
             }
             progress.recently_active = false;
         }
@@ -155,14 +160,10 @@ impl Raft {
 fn record_sent(progress: &mut Progress, entries: &[Entry], commit: Index) {
     progress.must_send = false;
     progress.sent_commit = progress.sent_commit.max(commit);
-    match progress.mode {
-        Mode::Probe => progress.paused = true,
-        Mode::Replicate => {
-            if let Some(last) = entries.last() {
-                progress.next = last.index.next();
-                progress.in_flight.push(last.index, entries.iter().map(Entry::cost).sum());
-            }
-        }
-        Mode::Snapshot(_) => {}
+    progress.paused = progress.mode == Mode::Probe;
+    let Some(last) = entries.last() else { return };
+    progress.in_flight.push(last.index, entries.iter().map(Entry::cost).sum());
+    if progress.mode == Mode::Replicate {
+        progress.next = last.index.next();
     }
 }

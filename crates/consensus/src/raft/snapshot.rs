@@ -77,7 +77,10 @@ impl Raft {
             return;
         }
         let snapshot = offer.snapshot;
-        if self.covers(&snapshot) || (self.is_installing() && !self.wants_newer_snapshot()) {
+        let is_busy = self.is_installing()
+            && !self.wants_newer_snapshot()
+            && !mutants::is(Mutant::InstallSuperseded);
+        if self.covers(&snapshot) || is_busy {
             self.acknowledge(from, self.commit(), true);
         } else {
             self.effects.push(Effect::Fetch { from, snapshot });

@@ -8,7 +8,7 @@ use sim::mutants::{fails, seed, violation};
 use sim::planted_bugs;
 
 use crate::explore::{Cluster, clusters, explore, explore_unreduced, smallest};
-use crate::scenario::{process, regressions};
+use crate::scenario::{catch_up, process, regressions, slow_follower};
 use crate::simulation;
 
 /// Seeds per simulated mutant.
@@ -82,6 +82,10 @@ planted_bugs! { Mutant with plant;
         by fails(regressions::rejoined_node_rejects_candidate_behind_its_discarded_log);
     m35_removed_keep_quiet: RemovedKeepQuiet
         by fails(regressions::removed_leader_with_best_log_campaigns_again);
+    m38_retransmits_on_silence: RetransmitsOnSilence
+        by fails(slow_follower::delayed_entries_are_not_sent_again);
+    m39_install_superseded: InstallSuperseded
+        by fails(catch_up::follower_ignores_newer_snapshot_during_installation);
 }
 
 /// The reductions must neither hide a violation nor invent one.

@@ -47,7 +47,7 @@ fn leader_offers_newer_snapshot_only_after_installation() {
 
 /// A leader of release 0.2.0 offers its newest snapshot on every retry.
 #[test]
-fn follower_ignores_newer_snapshot_during_installation() {
+pub(crate) fn follower_ignores_newer_snapshot_during_installation() {
     let mut cluster = installing();
     write_and_compact(&mut cluster, 1);
     let leader = cluster.raft(1);

@@ -1,10 +1,11 @@
 //! Scripted scenarios, in which the test chooses every step. Nodes are numbered from 1, and the
 //! oracle checks each step.
 
-mod catch_up;
+pub(crate) mod catch_up;
 mod paper;
 pub(crate) mod process;
 pub(crate) mod regressions;
+pub(crate) mod slow_follower;
 
 use std::collections::BTreeSet;
 

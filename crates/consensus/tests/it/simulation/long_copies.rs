@@ -61,8 +61,8 @@ impl World {
 
 #[test]
 fn invariants_hold_under_faults_while_copies_outlast_snapshots() {
-    let seeds = sim::seeds(30);
-    let is_full_run = seeds.start == 0 && seeds.end >= 30;
+    let seeds = sim::seeds(60);
+    let is_full_run = seeds.start == 0 && seeds.end >= 60;
     let mut sum = Counts::default();
     for seed in seeds {
         let mut rng = Rng::new(seed);
