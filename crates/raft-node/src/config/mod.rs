@@ -102,6 +102,12 @@ impl Config {
         if max > most { Err(OpenError::Commands { max, most }) } else { Ok(()) }
     }
 
+    /// Returns the most bytes of entries that may be batched into one WAL submission. The WAL never
+    /// accepts a submission that exceeds its queue. A single entry may be larger than this limit.
+    pub(crate) const fn max_batch_bytes(&self) -> usize {
+        self.wal.queue_bytes / 2
+    }
+
     /// Returns the defaults for `data_dir`: commands up to 15 MiB, a snapshot every 16 MiB of log,
     /// 100,000 entries or 5 minutes, and no bandwidth limit.
     #[must_use]

@@ -16,13 +16,15 @@ use tokio::time::Instant;
 use super::propose::PendingCommand;
 use crate::error::{ProposeError, RemoveError};
 
-/// Maximum bytes per submission, which must fit into the WAL queue.
+/// Maximum bytes per submission, unless the WAL queue is too small for that.
 const WRITE_BYTES: usize = 4 << 20;
 /// The assumed size of a write without entries.
 const CONTROL_WRITE_BYTES: usize = 64;
 
 pub(super) struct Disk {
     wal: Wal,
+    /// Maximum bytes per submission. A larger entry is submitted alone.
+    write_bytes: usize,
     /// Write latency.
     seconds: Histogram,
     /// Submitted chunks that are not durable yet, in order.
@@ -84,9 +86,10 @@ pub(super) struct Completions {
 }
 
 impl Disk {
-    pub(super) fn new(wal: Wal, seconds: Histogram) -> Self {
+    pub(super) fn new(wal: Wal, max_batch_bytes: usize, seconds: Histogram) -> Self {
         Self {
             wal,
+            write_bytes: WRITE_BYTES.min(max_batch_bytes),
             seconds,
             in_flight: VecDeque::new(),
             waiting: VecDeque::new(),
@@ -188,7 +191,7 @@ impl Disk {
         if let Some(from) = truncate_from {
             self.queue_write(Write::Truncate { group, from }, CONTROL_WRITE_BYTES);
         }
-        for (entries, bytes) in split(entries) {
+        for (entries, bytes) in split(entries, self.write_bytes) {
             self.queue_write(Write::Append { group, entries }, bytes);
         }
         // The ticket completes with its last write.
@@ -196,7 +199,7 @@ impl Disk {
     }
 
     pub(super) fn queue_write(&mut self, write: Write, bytes: usize) {
-        if self.waiting.back().is_some_and(|chunk| chunk.bytes + bytes > WRITE_BYTES) {
+        if self.waiting.back().is_some_and(|chunk| chunk.bytes + bytes > self.write_bytes) {
             self.waiting.push_back(Chunk::default());
         }
         let chunk = self.chunk();
@@ -388,17 +391,17 @@ impl Chunk {
     }
 }
 
-/// Splits entries into chunks of at most [`WRITE_BYTES`], and returns each with its size.
-fn split(entries: Vec<Entry>) -> Vec<(Vec<Entry>, usize)> {
+/// Splits entries into chunks of at most `max_bytes`, and returns each with its size.
+fn split(entries: Vec<Entry>, max_bytes: usize) -> Vec<(Vec<Entry>, usize)> {
     let bytes = entries.iter().map(Entry::cost).sum();
-    if (1..=WRITE_BYTES).contains(&bytes) {
+    if (1..=max_bytes).contains(&bytes) {
         return vec![(entries, bytes)];
     }
     let mut chunks: Vec<(Vec<Entry>, usize)> = Vec::new();
     for entry in entries {
         let cost = entry.cost();
         match chunks.last_mut() {
-            Some((chunk, bytes)) if *bytes + cost <= WRITE_BYTES => {
+            Some((chunk, bytes)) if *bytes + cost <= max_bytes => {
                 *bytes += cost;
                 chunk.push(entry);
             }
@@ -425,7 +428,7 @@ mod tests {
     fn disk(dir: &TempDir) -> Disk {
         let config = storage::Config::default();
         let (wal, _) = Wal::open(Arc::new(RealFileSystem), dir.path(), config).unwrap();
-        Disk::new(wal, Metrics::new(&Registry::default()).persist_seconds)
+        Disk::new(wal, WRITE_BYTES, Metrics::new(&Registry::default()).persist_seconds)
     }
 
     fn persist(ticket: u64, term: Option<u64>, indexes: RangeInclusive<u64>) -> Persist {

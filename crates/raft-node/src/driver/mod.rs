@@ -144,6 +144,7 @@ pub(crate) struct DriverParts {
     pub(crate) stop: CancellationToken,
     pub(crate) adopt: Adopt,
     pub(crate) max_command_bytes: usize,
+    pub(crate) max_batch_bytes: usize,
     pub(crate) snapshot_interval: Duration,
     pub(crate) metrics: Metrics,
     pub(crate) lags: watch::Sender<Lags>,
@@ -156,7 +157,8 @@ pub(crate) struct DriverParts {
 impl Driver {
     pub(crate) fn new(parts: DriverParts) -> Self {
         let descriptor = NodeDescriptor::new(parts.multi.node(), MemberInfo::default());
-        let backfiller = Backfiller::new(parts.wal.clone(), parts.transport.clone());
+        let backfiller =
+            Backfiller::new(parts.wal.clone(), parts.transport.clone(), parts.max_batch_bytes);
         let lag = LagTracker::new(parts.transport.copies().clone());
         Self {
             multi: parts.multi,
@@ -165,7 +167,11 @@ impl Driver {
             transport: parts.transport,
             apply: parts.apply,
             apply_backlog: Backlog::default(),
-            disk: Disk::new(parts.wal, parts.metrics.persist_seconds.clone()),
+            disk: Disk::new(
+                parts.wal,
+                parts.max_batch_bytes,
+                parts.metrics.persist_seconds.clone(),
+            ),
             deferred_compactions: DeferredCompactions::new(parts.snapshot_interval),
             pins: parts.pins,
             versions: parts.versions,

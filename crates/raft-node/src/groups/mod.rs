@@ -194,6 +194,7 @@ impl Groups {
             stop: stop.clone(),
             adopt: config.adopt.clone(),
             max_command_bytes: config.max_command_bytes,
+            max_batch_bytes: config.max_batch_bytes(),
             snapshot_interval: config.snapshot_interval,
             metrics: raft_metrics.clone(),
             lags: lag_sender,

@@ -203,10 +203,14 @@ impl Groups {
     }
 
     fn raft_config(&self, group: GroupId) -> RaftConfig {
+        let defaults = RaftConfig::new(self.shared.node);
+        // A follower drops an append that does not fit into the queue of its WAL.
+        let max_append_bytes = defaults.max_append_bytes.min(self.shared.config.max_batch_bytes());
         RaftConfig {
             election_ms: self.shared.config.election_ms,
             first_in_turn: group.0,
-            ..RaftConfig::new(self.shared.node)
+            max_append_bytes,
+            ..defaults
         }
     }
 }

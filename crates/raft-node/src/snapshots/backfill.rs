@@ -28,7 +28,7 @@ use crate::transport::{Entries, EntriesError, EntriesRequest, Priority, RANGES_M
 /// Maximum number of groups that are backfilled concurrently. As many again may run while their
 /// quorums wait for them.
 const CONCURRENT_MAX: usize = 4;
-/// Bytes of entries per WAL write.
+/// Bytes of entries per WAL write, unless the WAL queue is too small for that.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Delay after a source has made no progress, or after the WAL had no capacity.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -51,6 +51,8 @@ pub(crate) struct Backfiller {
     wal: Wal,
     transport: Transport,
     permits: Arc<Permits>,
+    /// The size at which a chunk is complete.
+    chunk_bytes: usize,
 }
 
 struct Permits {
@@ -61,13 +63,15 @@ struct Permits {
 }
 
 impl Backfiller {
-    pub(crate) fn new(wal: Wal, transport: Transport) -> Self {
+    pub(crate) fn new(wal: Wal, transport: Transport, max_batch_bytes: usize) -> Self {
         let permits = Permits {
             ordinary: Semaphore::new(CONCURRENT_MAX),
             urgent: Semaphore::new(CONCURRENT_MAX),
             queries: Semaphore::new(CONCURRENT_MAX),
         };
-        Self { wal, transport, permits: Arc::new(permits) }
+        // The last entry of a chunk can double its size.
+        let chunk_bytes = CHUNK_BYTES.min(max_batch_bytes / 2);
+        Self { wal, transport, permits: Arc::new(permits), chunk_bytes }
     }
 
     /// Fetches all missing entries, retrying indefinitely. Returns `None` if the job was abandoned.
@@ -153,14 +157,14 @@ struct Chunk {
 
 /// The reason why a chunk has no further entries.
 enum ChunkEnd {
-    /// It has reached [`CHUNK_BYTES`].
+    /// It has reached the size of a chunk.
     Full,
     EndOfResponse,
     /// The response failed. The entries before the failure are valid.
     Failed(EntriesError),
 }
 
-async fn read_chunk(response: &mut Entries) -> Chunk {
+async fn read_chunk(response: &mut Entries, chunk_bytes: usize) -> Chunk {
     let mut entries = Vec::new();
     let mut bytes = 0;
     let end = loop {
@@ -168,7 +172,7 @@ async fn read_chunk(response: &mut Entries) -> Chunk {
             Ok(Some(entry)) => {
                 bytes += entry.cost();
                 entries.push(entry);
-                if bytes >= CHUNK_BYTES {
+                if bytes >= chunk_bytes {
                     break ChunkEnd::Full;
                 }
             }
@@ -235,14 +239,15 @@ impl RunningJob<'_> {
             Ok(response) => response,
             Err(error) => return Some(Err(error)),
         };
+        let chunk_bytes = self.backfiller.chunk_bytes;
         loop {
-            let Chunk { entries: chunk, bytes, end } = read_chunk(&mut response).await;
+            let Chunk { entries: chunk, bytes, end } = read_chunk(&mut response, chunk_bytes).await;
             if let Some(newest) = chunk.last().map(|entry| entry.index) {
                 if !response.is_urgent {
                     self.pace(bytes).await;
                 }
                 // An entry of the maximum size fills a WAL write by itself.
-                let is_small = |entry: &Entry| entry.cost() < CHUNK_BYTES;
+                let is_small = |entry: &Entry| entry.cost() < chunk_bytes;
                 for entries in chunk.chunk_by(|_, next| is_small(next)) {
                     self.submit(entries).await?;
                 }
