@@ -94,6 +94,18 @@ impl End {
         self.outstanding < WINDOW_BYTES || self.has_sent_fin || self.is_reset
     }
 
+    /// Small writes that wait share a segment. Otherwise each would take a turn on a slow link.
+    fn enqueue(&mut self, bytes: &[u8]) {
+        if let Some(Segment::Data(last)) = self.unsent.back_mut()
+            && last.len() + bytes.len() <= SEGMENT_BYTES
+        {
+            *last = [last.as_ref(), bytes].concat().into();
+            return;
+        }
+        let segments = bytes.chunks(SEGMENT_BYTES).map(Bytes::copy_from_slice);
+        self.unsent.extend(segments.map(Segment::Data));
+    }
+
     pub(super) fn reset(&mut self) {
         self.is_reset = true;
         self.unsent.clear();
@@ -146,8 +158,7 @@ impl State {
         }
         let bytes = &bytes[..bytes.len().min(WINDOW_BYTES - end.outstanding)];
         end.outstanding += bytes.len();
-        let segments = bytes.chunks(SEGMENT_BYTES).map(Bytes::copy_from_slice);
-        end.unsent.extend(segments.map(Segment::Data));
+        end.enqueue(bytes);
         self.digest.update(&clock::elapsed().as_millis().to_le_bytes());
         self.digest.update(&id.to_le_bytes());
         self.digest.update(bytes);
