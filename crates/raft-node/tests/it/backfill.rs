@@ -10,8 +10,9 @@ use raft_node::{
     Config, Encode, Entry, Group, Groups, InitialMembership, ProposeError, RestoreError,
     StateMachine,
 };
+use simulator::World;
 
-use super::fixture::{NodeSlot, RunningNode, make_leader, peer_urls};
+use super::fixture::{NodeSlot, RunningNode, make_leader, peer_urls, start_nodes};
 use super::until;
 
 pub(crate) const GROUP: GroupId = GroupId(9);
@@ -143,26 +144,20 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts 3 initial members and `others` nodes that wait to be added.
-    pub(crate) async fn of(others: usize) -> (Self, Vec<Group<PayloadIndex>>) {
-        Self::with(others, frequent_snapshots).await
+    pub(crate) async fn of(world: &World, others: usize) -> (Self, Vec<Group<PayloadIndex>>) {
+        Self::with(world, others, frequent_snapshots).await
     }
 
     pub(crate) async fn with(
+        world: &World,
         others: usize,
         configure: fn(Config) -> Config,
     ) -> (Self, Vec<Group<PayloadIndex>>) {
-        let mut slots = Vec::new();
-        let mut running = Vec::new();
-        for _ in 0..3 + others {
-            let (slot, node) = NodeSlot::new(configure).await;
-            slots.push(slot);
-            running.push(Some(node));
-        }
-        let cluster = Self { slots, running };
+        let (slots, nodes) = start_nodes(world, 3 + others, configure).await;
+        let cluster = Self { slots, running: nodes.into_iter().map(Some).collect() };
         let of: Vec<NodeId> = cluster.slots[..3].iter().map(|slot| slot.node).collect();
         let mut groups = Vec::new();
         for at in 0..cluster.slots.len() {
-            cluster.groups(at).set_peer_urls(peer_urls(&cluster.slots)).await;
             let bootstrap = InitialMembership::Founders { of: of.clone(), first: of[0] };
             let initial = if at < 3 { bootstrap } else { InitialMembership::Member };
             groups.push(cluster.start(at, initial).await);
@@ -172,11 +167,15 @@ impl Cluster {
     }
 
     pub(crate) fn groups(&self, at: usize) -> &Groups {
-        self.running[at].as_ref().expect("the node is running").groups()
+        self.node(at).groups()
+    }
+
+    fn node(&self, at: usize) -> &RunningNode {
+        self.running[at].as_ref().expect("the node is running")
     }
 
     async fn start(&self, at: usize, initial: InitialMembership) -> Group<PayloadIndex> {
-        self.groups(at).start_with(GROUP, PayloadIndex::default(), initial).await.unwrap()
+        self.node(at).start(GROUP, PayloadIndex::default(), initial).await
     }
 
     pub(crate) async fn stop(&mut self, at: usize) {
@@ -187,7 +186,7 @@ impl Cluster {
     pub(crate) async fn open(
         &mut self,
         at: usize,
-        configure: impl Fn(Config) -> Config,
+        configure: fn(Config) -> Config,
     ) -> Group<PayloadIndex> {
         self.running[at] = Some(self.slots[at].open(configure).await);
         self.groups(at).set_peer_urls(peer_urls(&self.slots)).await;
@@ -255,10 +254,11 @@ pub(crate) async fn until_compacted(groups: &[Group<PayloadIndex>], behind: Inde
 
 /// Returns a cluster whose third member is stopped and too far behind to catch up from the log.
 pub(crate) async fn left_behind(
+    world: &World,
     bodies: usize,
     bytes: usize,
 ) -> (Cluster, Vec<Group<PayloadIndex>>, Expected) {
-    let (mut cluster, mut groups) = Cluster::of(0).await;
+    let (mut cluster, mut groups) = Cluster::of(world, 0).await;
     let mut expected = Expected::default();
     for _ in 0..30 {
         expected.put(&groups[0], 100).await;
@@ -279,164 +279,175 @@ pub(crate) async fn left_behind(
     (cluster, groups, expected)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn lagging_member_backfills_every_retained_entry() {
-    lagging().await;
+#[test]
+pub(crate) fn lagging_member_backfills_every_retained_entry() {
+    simulator::test(async |world| {
+        let (mut cluster, groups, expected) = left_behind(&world, 80, 300).await;
+        let third = cluster.open(2, frequent_snapshots).await;
+        expected.check(&third).await;
+        assert!(third.local(|state| state.is_restored).await.unwrap());
+        // The entries stay readable after another member stops.
+        drop(groups);
+        cluster.stop(0).await;
+        expected.check(&third).await;
+        cluster.end().await;
+    });
 }
 
-pub(crate) async fn lagging() {
-    let (mut cluster, groups, expected) = left_behind(80, 300).await;
-    let third = cluster.open(2, frequent_snapshots).await;
-    expected.check(&third).await;
-    assert!(third.local(|state| state.is_restored).await.unwrap());
-    // The entries stay readable after another member stops.
-    drop(groups);
-    cluster.stop(0).await;
-    expected.check(&third).await;
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn term_bound_proposal_is_appended_only_by_leader_of_that_term() {
-    let (cluster, groups) = Cluster::of(0).await;
-    let old = leader(&groups).await;
-    let term = old.leading().await.expect("the node is the leader");
-    let command = Bytes::from_static(b"body");
-    old.propose_leading(term, command.clone(), false).await.unwrap();
-    for other in groups.iter().filter(|group| !group.leadership().borrow().is_here) {
-        assert_eq!(other.leading().await, None);
-        let result = other.propose_leading(term, command.clone(), false).await;
+#[test]
+fn term_bound_proposal_is_appended_only_by_leader_of_that_term() {
+    simulator::test(async |world| {
+        let (cluster, groups) = Cluster::of(&world, 0).await;
+        let old = leader(&groups).await;
+        let term = old.leading().await.expect("the node is the leader");
+        let command = Bytes::from_static(b"body");
+        old.propose_leading(term, command.clone(), false).await.unwrap();
+        for other in groups.iter().filter(|group| !group.leadership().borrow().is_here) {
+            assert_eq!(other.leading().await, None);
+            let result = other.propose_leading(term, command.clone(), false).await;
+            assert!(matches!(result, Err(ProposeError::NotLeader { .. })), "{result:?}");
+        }
+        let at = groups.iter().position(|group| group.leadership().borrow().is_here).unwrap();
+        cluster.groups(at).resign_all().await;
+        until("leadership has moved", async || !groups[at].leadership().borrow().is_here).await;
+        let new = leader(&groups).await;
+        let result = old.propose_leading(term, command.clone(), true).await;
         assert!(matches!(result, Err(ProposeError::NotLeader { .. })), "{result:?}");
-    }
-    let at = groups.iter().position(|group| group.leadership().borrow().is_here).unwrap();
-    cluster.groups(at).resign_all().await;
-    until("leadership has moved", async || !groups[at].leadership().borrow().is_here).await;
-    let new = leader(&groups).await;
-    let result = old.propose_leading(term, command.clone(), true).await;
-    assert!(matches!(result, Err(ProposeError::NotLeader { .. })), "{result:?}");
-    let next = new.leading().await.expect("the node is the leader");
-    assert!(term < next);
-    let result = new.propose_leading(term, command.clone(), false).await;
-    assert!(matches!(result, Err(ProposeError::NotLeader { .. })), "{result:?}");
-    new.propose_leading(next, command, false).await.unwrap();
-    let stored = new.query(|state| state.indexes.len()).await.unwrap();
-    assert_eq!(stored, 2, "no rejected command was applied");
-    cluster.end().await;
+        let next = new.leading().await.expect("the node is the leader");
+        assert!(term < next);
+        let result = new.propose_leading(term, command.clone(), false).await;
+        assert!(matches!(result, Err(ProposeError::NotLeader { .. })), "{result:?}");
+        new.propose_leading(next, command, false).await.unwrap();
+        let stored = new.query(|state| state.indexes.len()).await.unwrap();
+        assert_eq!(stored, 2, "no rejected command was applied");
+        cluster.end().await;
+    });
 }
 
 /// A change that was decided in an earlier term may be outdated.
-#[tokio::test(flavor = "multi_thread")]
-async fn membership_change_for_earlier_term_is_rejected() {
-    let (cluster, groups) = Cluster::of(1).await;
-    let first = leader(&groups[..3]).await;
-    let term = first.leading().await.expect("the node is the leader");
-    let add = || vec![Change::AddLearner { node: cluster.slots[3].node, info: Bytes::new() }];
-    first.resign().await;
-    until("a later term has a leader", async || {
-        first.status().await.is_ok_and(|status| status.term > term && status.leader.is_some())
-    })
-    .await;
-    // Try every member, since one of them is the new leader.
-    for group in &groups[..3] {
-        let result = group.change(term, add()).await.unwrap();
-        assert!(matches!(result, Err(ChangeRefused::NotLeader { .. })), "{result:?}");
-    }
-    let status = leader(&groups[..3]).await.status().await.unwrap();
-    assert!(status.membership.learners.is_empty());
-    change(&groups[..3], add()).await;
-    let status = leader(&groups[..3]).await.status().await.unwrap();
-    assert!(status.membership.learners.contains(&cluster.slots[3].node));
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn added_and_rejoining_members_backfill_every_retained_entry() {
-    let (cluster, groups) = Cluster::of(1).await;
-    let mut expected = Expected::default();
-    for _ in 0..60 {
-        expected.put(&groups[0], 300).await;
-    }
-    expected.thin_out(&groups[0], 20).await;
-    until_compacted(&groups[..3], Index(40)).await;
-    let ids: Vec<NodeId> = cluster.slots.iter().map(|slot| slot.node).collect();
-    let add = |node| Change::AddLearner { node, info: Bytes::new() };
-
-    change(&groups[..3], vec![add(ids[3])]).await;
-    change(&groups[..3], vec![Change::Promote { node: ids[3] }, Change::Remove { node: ids[2] }])
-        .await;
-    expected.check(&groups[3]).await;
-    let members = [groups[0].clone(), groups[1].clone(), groups[3].clone()];
-
-    // The third member leaves and rejoins with an empty log.
-    cluster.groups(2).leave(GROUP).await.unwrap();
-    cluster.groups(2).leave(GROUP).await.unwrap();
-    let stored = cluster.groups(2).wal().group(GROUP).unwrap();
-    assert!(stored.hard_state.forgotten.1 > Index(40) && stored.last == Index::ZERO, "{stored:?}");
-    for _ in 0..60 {
-        expected.put(&members[0], 100).await;
-    }
-    let bootstrap = InitialMembership::Founders { of: ids[..3].to_vec(), first: ids[2] };
-    let third = cluster.start(2, bootstrap).await;
-    change(&members, vec![add(ids[2])]).await;
-    change(&members, vec![Change::Promote { node: ids[2] }]).await;
-    expected.check(&third).await;
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn interrupted_backfill_resumes_after_restart() {
-    killed().await;
-}
-
-pub(crate) async fn killed() {
-    let (mut cluster, groups, expected) = left_behind(80, 64 << 10).await;
-    let newest = *expected.0.keys().last().unwrap();
-    let mut previous = 0;
-    let mut interrupted = 0;
-    for restart in 0..6 {
-        let third = cluster.open(2, throttled).await;
-        let groups = cluster.groups(2).clone();
-        let mut present = 0;
-        until("the backfill has progressed", async || {
-            let state = groups.wal().group(GROUP).unwrap();
-            present = state.retained.iter().map(|range| range.end().0 - range.start().0 + 1).sum();
-            previous < present && state.filling || newest <= *third.applied().borrow()
+#[test]
+fn membership_change_for_earlier_term_is_rejected() {
+    simulator::test(async |world| {
+        let (cluster, groups) = Cluster::of(&world, 1).await;
+        let first = leader(&groups[..3]).await;
+        let term = first.leading().await.expect("the node is the leader");
+        let add = || vec![Change::AddLearner { node: cluster.slots[3].node, info: Bytes::new() }];
+        first.resign().await;
+        until("a later term has a leader", async || {
+            first.status().await.is_ok_and(|status| status.term > term && status.leader.is_some())
         })
         .await;
-        let applied = *third.applied().borrow();
-        let filling = groups.wal().group(GROUP).unwrap().filling;
-        if filling {
-            interrupted += 1;
-            // An incomplete replica must not serve reads or report progress.
-            assert!(applied < newest, "restart {restart}");
-            let read = third.query(|machine| machine.indexes.len());
-            let read = tokio::time::timeout(Duration::from_millis(100), read).await;
-            let still = groups.wal().group(GROUP).unwrap().filling;
-            assert!(!still || !matches!(read, Ok(Ok(_))), "restart {restart}");
+        // Try every member, since one of them is the new leader.
+        for group in &groups[..3] {
+            let result = group.change(term, add()).await.unwrap();
+            assert!(matches!(result, Err(ChangeRefused::NotLeader { .. })), "{result:?}");
         }
-        previous = present;
-        drop((third, groups));
-        cluster.stop(2).await;
-    }
-    assert!(interrupted > 2, "the backfill finished too soon: {interrupted}");
-    let third = cluster.open(2, frequent_snapshots).await;
-    expected.check(&third).await;
-    drop(groups);
-    cluster.end().await;
+        let status = leader(&groups[..3]).await.status().await.unwrap();
+        assert!(status.membership.learners.is_empty());
+        change(&groups[..3], add()).await;
+        let status = leader(&groups[..3]).await.status().await.unwrap();
+        assert!(status.membership.learners.contains(&cluster.slots[3].node));
+        cluster.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn only_one_proposal_is_appended_after_an_entry() {
-    let (cluster, groups) = Cluster::of(0).await;
-    let leader = leader(&groups).await;
-    let term = leader.leading().await.expect("the node is the leader");
-    let command = Bytes::from_static(b"body");
-    let end = leader.propose(command.clone()).await.unwrap().index;
-    let propose = || leader.propose_after(term, end, command.clone(), false);
-    let results: [_; 3] = tokio::join!(propose(), propose(), propose()).into();
-    let indexes: Vec<_> = results.iter().flatten().map(|applied| applied.index.0).collect();
-    assert_eq!(indexes, [end.0 + 1], "{results:?}");
-    assert!(matches!(propose().await, Err(ProposeError::NotLeader { .. })));
-    assert_eq!(leader.query(|state| state.indexes.len()).await.unwrap(), 2);
-    cluster.end().await;
+#[test]
+fn added_and_rejoining_members_backfill_every_retained_entry() {
+    simulator::test(async |world| {
+        let (cluster, groups) = Cluster::of(&world, 1).await;
+        let mut expected = Expected::default();
+        for _ in 0..60 {
+            expected.put(&groups[0], 300).await;
+        }
+        expected.thin_out(&groups[0], 20).await;
+        until_compacted(&groups[..3], Index(40)).await;
+        let ids: Vec<NodeId> = cluster.slots.iter().map(|slot| slot.node).collect();
+        let add = |node| Change::AddLearner { node, info: Bytes::new() };
+
+        change(&groups[..3], vec![add(ids[3])]).await;
+        change(
+            &groups[..3],
+            vec![Change::Promote { node: ids[3] }, Change::Remove { node: ids[2] }],
+        )
+        .await;
+        expected.check(&groups[3]).await;
+        let members = [groups[0].clone(), groups[1].clone(), groups[3].clone()];
+
+        // The third member leaves and rejoins with an empty log.
+        cluster.groups(2).leave(GROUP).await.unwrap();
+        cluster.groups(2).leave(GROUP).await.unwrap();
+        let stored = cluster.groups(2).wal().group(GROUP).unwrap();
+        assert!(
+            stored.hard_state.forgotten.1 > Index(40) && stored.last == Index::ZERO,
+            "{stored:?}"
+        );
+        for _ in 0..60 {
+            expected.put(&members[0], 100).await;
+        }
+        let bootstrap = InitialMembership::Founders { of: ids[..3].to_vec(), first: ids[2] };
+        let third = cluster.start(2, bootstrap).await;
+        change(&members, vec![add(ids[2])]).await;
+        change(&members, vec![Change::Promote { node: ids[2] }]).await;
+        expected.check(&third).await;
+        cluster.end().await;
+    });
+}
+
+#[test]
+pub(crate) fn interrupted_backfill_resumes_after_restart() {
+    simulator::test(async |world| {
+        let (mut cluster, groups, expected) = left_behind(&world, 80, 64 << 10).await;
+        let newest = *expected.0.keys().last().unwrap();
+        let mut previous = 0;
+        let mut interrupted = 0;
+        for restart in 0..6 {
+            let third = cluster.open(2, throttled).await;
+            let groups = cluster.groups(2).clone();
+            let mut present = 0;
+            until("the backfill has progressed", async || {
+                let state = groups.wal().group(GROUP).unwrap();
+                present =
+                    state.retained.iter().map(|range| range.end().0 - range.start().0 + 1).sum();
+                previous < present && state.filling || newest <= *third.applied().borrow()
+            })
+            .await;
+            let applied = *third.applied().borrow();
+            let filling = groups.wal().group(GROUP).unwrap().filling;
+            if filling {
+                interrupted += 1;
+                // An incomplete replica must not serve reads or report progress.
+                assert!(applied < newest, "restart {restart}");
+                let read = third.query(|machine| machine.indexes.len());
+                let read = tokio::time::timeout(Duration::from_millis(100), read).await;
+                let still = groups.wal().group(GROUP).unwrap().filling;
+                assert!(!still || !matches!(read, Ok(Ok(_))), "restart {restart}");
+            }
+            previous = present;
+            drop((third, groups));
+            cluster.stop(2).await;
+        }
+        assert!(interrupted > 2, "the backfill finished too soon: {interrupted}");
+        let third = cluster.open(2, frequent_snapshots).await;
+        expected.check(&third).await;
+        drop(groups);
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn only_one_proposal_is_appended_after_an_entry() {
+    simulator::test(async |world| {
+        let (cluster, groups) = Cluster::of(&world, 0).await;
+        let leader = leader(&groups).await;
+        let term = leader.leading().await.expect("the node is the leader");
+        let command = Bytes::from_static(b"body");
+        let end = leader.propose(command.clone()).await.unwrap().index;
+        let propose = || leader.propose_after(term, end, command.clone(), false);
+        let results: [_; 3] = tokio::join!(propose(), propose(), propose()).into();
+        let indexes: Vec<_> = results.iter().flatten().map(|applied| applied.index.0).collect();
+        assert_eq!(indexes, [end.0 + 1], "{results:?}");
+        assert!(matches!(propose().await, Err(ProposeError::NotLeader { .. })));
+        assert_eq!(leader.query(|state| state.indexes.len()).await.unwrap(), 2);
+        cluster.end().await;
+    });
 }

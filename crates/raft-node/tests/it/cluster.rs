@@ -21,9 +21,12 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::fixture::{LONG_ELECTION_MS, make_leader, serve};
+use super::fixture::{make_leader, serve};
 use super::journal::{Gate, Journal};
 use super::{GROUP, Host, TIMEOUT, until};
+
+/// An election timeout that a stalled thread or disk does not reach.
+pub(crate) const LONG_ELECTION_MS: u64 = 4_000;
 
 /// One node of a cluster, on a fixed address.
 pub(crate) struct Node {
@@ -68,7 +71,8 @@ impl Node {
         host.groups.introduce(resources.info(), None).await;
         let address = resources.socket.local_addr().unwrap();
         let connections = TaskTracker::new();
-        let listener = serve(resources.socket, host.groups.peer_service(), connections.clone());
+        let listener =
+            serve(resources.socket.into(), host.groups.peer_service(), connections.clone());
         (Self { host, group: None, address, listener, connections }, resources.dir)
     }
 

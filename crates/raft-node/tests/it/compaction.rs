@@ -6,6 +6,7 @@ use consensus::{GroupId, Index};
 use raft_node::{Config, Group, Groups};
 
 use super::backfill::{Cluster, Expected, GROUP, PayloadIndex};
+use super::fixture::snapshot_path;
 use super::{Host, until};
 
 const PAYLOAD_BYTES: usize = 10_000;
@@ -38,45 +39,50 @@ async fn until_one_payload_is_left(groups: &Groups) {
     until("the released entries are compacted", async || is_compacted()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn idle_group_is_compacted_on_all_members_while_one_is_down() {
-    let (mut cluster, mut groups) = Cluster::with(0, short_interval).await;
-    groups.truncate(2);
-    cluster.stop(2).await;
-    let mut expected = put_and_release(&groups[0]).await;
-    until_one_payload_is_left(cluster.groups(0)).await;
-    until_one_payload_is_left(cluster.groups(1)).await;
+#[test]
+fn idle_group_is_compacted_on_all_members_while_one_is_down() {
+    simulator::test(async |world| {
+        let (mut cluster, mut groups) = Cluster::with(&world, 0, short_interval).await;
+        groups.truncate(2);
+        cluster.stop(2).await;
+        let mut expected = put_and_release(&groups[0]).await;
+        until_one_payload_is_left(cluster.groups(0)).await;
+        until_one_payload_is_left(cluster.groups(1)).await;
 
-    let returned = cluster.open(2, short_interval).await;
-    expected.check(&returned).await;
-    expected.put(&groups[0], 10).await;
-    for group in [&groups[0], &groups[1], &returned] {
-        expected.check(group).await;
-    }
-    cluster.end().await;
+        let returned = cluster.open(2, short_interval).await;
+        expected.check(&returned).await;
+        expected.put(&groups[0], 10).await;
+        for group in [&groups[0], &groups[1], &returned] {
+            expected.check(group).await;
+        }
+        cluster.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn restarted_member_compacts_up_to_its_snapshot_without_new_one() {
-    let (mut cluster, mut groups) =
-        Cluster::with(0, |config| Config { snapshot_entries: 25, ..config }).await;
-    let mut expected = put_and_release(&groups[0]).await;
-    let snapshot = cluster.slots[1].dir.path().join(format!("snapshots/{:016x}.snapshot", GROUP.0));
-    while groups[0].status().await.unwrap().last < Index(25) {
-        expected.put(&groups[0], 10).await;
-    }
-    until("the follower has a snapshot", async || snapshot.exists()).await;
-    assert_eq!(cluster.groups(1).wal().group(GROUP).unwrap().first, Index(1));
-    groups.truncate(1);
-    cluster.stop(1).await;
-    let written = std::fs::read(&snapshot).unwrap();
+#[test]
+fn restarted_member_compacts_up_to_its_snapshot_without_new_one() {
+    simulator::test(async |world| {
+        let (mut cluster, mut groups) =
+            Cluster::with(&world, 0, |config| Config { snapshot_entries: 25, ..config }).await;
+        let mut expected = put_and_release(&groups[0]).await;
+        let disk = cluster.slots[1].machine.disk();
+        let snapshot = || disk.contents(&snapshot_path(GROUP));
+        while groups[0].status().await.unwrap().last < Index(25) {
+            expected.put(&groups[0], 10).await;
+        }
+        until("the follower has a snapshot", async || snapshot().is_some()).await;
+        assert_eq!(cluster.groups(1).wal().group(GROUP).unwrap().first, Index(1));
+        groups.truncate(1);
+        cluster.stop(1).await;
+        let written = snapshot().unwrap();
 
-    let restarted = cluster.open(1, short_interval).await;
-    until_one_payload_is_left(cluster.groups(1)).await;
-    assert_eq!(std::fs::read(&snapshot).unwrap(), written);
-    expected.put(&groups[0], 10).await;
-    expected.check(&restarted).await;
-    cluster.end().await;
+        let restarted = cluster.open(1, short_interval).await;
+        until_one_payload_is_left(cluster.groups(1)).await;
+        assert_eq!(snapshot().unwrap(), written);
+        expected.put(&groups[0], 10).await;
+        expected.check(&restarted).await;
+        cluster.end().await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,77 +1,107 @@
-//! Test nodes that find each other through an address book, as brokers do.
+//! Simulated nodes that find each other through an address book, as brokers do.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use consensus::NodeId;
+use consensus::{GroupId, Index, NodeId};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use raft_node::{Config, Group, Groups, PeerService, StateMachine};
+use raft_node::{Config, Group, Groups, InitialMembership, PeerService, StateMachine};
 use runtime::Spawn as _;
+use runtime::net::TcpListener;
+use simulator::{Machine, World};
+use storage::snapshot::SnapshotStore;
 use telemetry::metrics::Format;
-use tempfile::TempDir;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::Host;
 
-/// An election timeout that a stalled thread or disk does not reach.
-pub(crate) const LONG_ELECTION_MS: u64 = 4_000;
+const DATA_DIR: &str = "/data";
+const PEER_PORT: u16 = 2380;
 
-/// The directory and address of a node, which survive a restart.
+/// The machine and ID of a node, which survive a restart.
 pub(crate) struct NodeSlot {
-    pub(crate) dir: TempDir,
-    address: SocketAddr,
+    pub(crate) machine: Machine,
     pub(crate) node: NodeId,
 }
 
 /// A running node.
 pub(crate) struct RunningNode {
+    machine: Machine,
     host: Host,
     listener: CancellationToken,
-    connections: TaskTracker,
+}
+
+/// Returns the path of a file in the data directory, on the disk of any machine.
+fn data_path(file: &str) -> PathBuf {
+    Path::new(DATA_DIR).join(file)
+}
+
+pub(crate) fn snapshot_path(group: GroupId) -> PathBuf {
+    data_path(&format!("snapshots/{:016x}.snapshot", group.0))
+}
+
+/// Starts `count` nodes on new machines. They know each other's addresses.
+pub(crate) async fn start_nodes(
+    world: &World,
+    count: usize,
+    configure: fn(Config) -> Config,
+) -> (Vec<NodeSlot>, Vec<RunningNode>) {
+    let mut slots = Vec::new();
+    let mut nodes = Vec::new();
+    for position in 0..count {
+        let machine = world.machine(&format!("node{position}"));
+        let running = open(&machine, configure).await;
+        slots.push(NodeSlot { machine, node: running.groups().node() });
+        nodes.push(running);
+    }
+    for node in &nodes {
+        node.groups().set_peer_urls(peer_urls(&slots)).await;
+    }
+    (slots, nodes)
 }
 
 impl NodeSlot {
-    /// Creates the resources and starts a node on them.
-    pub(crate) async fn new(configure: impl Fn(Config) -> Config) -> (Self, RunningNode) {
-        let dir = tempfile::tempdir().unwrap();
-        let socket = TcpListener::bind(testkit::free_address()).await.unwrap();
-        let address = socket.local_addr().unwrap();
-        let running = open(socket, configure(config(dir.path())));
-        (Self { dir, address, node: running.groups().node() }, running)
-    }
-
     /// Restarts the node.
-    pub(crate) async fn open(&self, configure: impl Fn(Config) -> Config) -> RunningNode {
-        let socket = TcpListener::bind(self.address).await.unwrap();
-        open(socket, configure(config(self.dir.path())))
+    pub(crate) async fn open(&self, configure: fn(Config) -> Config) -> RunningNode {
+        open(&self.machine, configure).await
+    }
+
+    /// Returns the index of the snapshot on the disk.
+    pub(crate) fn snapshot_index(&self, group: GroupId) -> Index {
+        // Opening a store deletes its temporary files, so this reads a copy of the disk.
+        let copy = Arc::new(self.machine.disk().fork(0));
+        let store = SnapshotStore::open(copy, &data_path("snapshots")).unwrap();
+        store.reader(group).unwrap().map_or(Index::ZERO, |reader| reader.index())
     }
 }
 
-fn config(dir: &Path) -> Config {
-    Config {
-        cluster_id: 7,
-        heartbeat_ms: 50,
-        election_ms: LONG_ELECTION_MS,
-        ..Config::new(dir.to_owned())
-    }
-}
-
-fn open(socket: TcpListener, config: Config) -> RunningNode {
-    let host = Host::open(config);
-    let connections = TaskTracker::new();
-    let listener = serve(socket, host.groups.peer_service(), connections.clone());
-    RunningNode { host, listener, connections }
+async fn open(machine: &Machine, configure: fn(Config) -> Config) -> RunningNode {
+    let start = async {
+        let socket = TcpListener::bind(machine.address(PEER_PORT)).await.unwrap();
+        let host = Host::open(configure(Config { cluster_id: 7, ..Config::new(DATA_DIR.into()) }));
+        let listener = serve(socket, host.groups.peer_service(), host.tasks.clone());
+        RunningNode { machine: machine.clone(), host, listener }
+    };
+    machine.run(start).await
 }
 
 impl RunningNode {
     pub(crate) fn groups(&self) -> &Groups {
         &self.host.groups
+    }
+
+    pub(crate) async fn start<M: StateMachine>(
+        &self,
+        group: GroupId,
+        state: M,
+        initial: InitialMembership,
+    ) -> Group<M> {
+        self.machine.run(self.groups().start_with(group, state, initial)).await.unwrap()
     }
 
     /// Returns the number of Raft messages sent.
@@ -83,11 +113,9 @@ impl RunningNode {
 
     /// Stops the node without a drain.
     pub(crate) async fn stop(self) {
-        let Self { host, listener, connections } = self;
+        let Self { machine, host, listener } = self;
         listener.cancel();
-        connections.close();
-        connections.wait().await;
-        host.close().await;
+        machine.run(host.close()).await;
     }
 }
 
@@ -95,7 +123,10 @@ impl RunningNode {
 pub(crate) fn peer_urls<'a>(
     slots: impl IntoIterator<Item = &'a NodeSlot>,
 ) -> BTreeMap<NodeId, String> {
-    slots.into_iter().map(|slot| (slot.node, format!("http://{}", slot.address))).collect()
+    slots
+        .into_iter()
+        .map(|slot| (slot.node, format!("http://{}", slot.machine.address(PEER_PORT))))
+        .collect()
 }
 
 /// Waits until `node` leads, so that stopping another member causes no election.

@@ -2,21 +2,18 @@
 //!
 //! The tests pause a copy with a limit of one byte per second, and let it advance step by step.
 
-use std::path::Path;
-
 use bytes::Bytes;
 use consensus::{Change, Index, NodeId};
 use raft_node::{
     Config, Encode, Entry, Group, Groups, InitialMembership, RestoreError, StateMachine,
 };
 use resilience::copy_progress::CopyKind;
-use storage::snapshot::SnapshotStore;
 
 use super::backfill::{
     Cluster, Expected, GROUP, PayloadIndex, change, frequent_snapshots, leader, left_behind,
     until_compacted,
 };
-use super::fixture::{NodeSlot, make_leader, peer_urls};
+use super::fixture::{NodeSlot, RunningNode, make_leader, peer_urls, start_nodes};
 use super::until;
 
 const MIB: u64 = 1 << 20;
@@ -39,12 +36,6 @@ async fn advance(node: &Groups, kind: CopyKind, bytes: u64) {
     .await;
 }
 
-/// Returns the index of the snapshot in a node's directory.
-fn snapshot_index(dir: &Path) -> Index {
-    let reader = SnapshotStore::read_only(&dir.join("snapshots")).reader(GROUP).unwrap();
-    reader.map_or(Index::ZERO, |reader| reader.index())
-}
-
 /// Writes until the member `at` has taken `count` more snapshots.
 async fn write_through_snapshots(
     cluster: &Cluster,
@@ -53,10 +44,10 @@ async fn write_through_snapshots(
     expected: &mut Expected,
     count: usize,
 ) {
-    let dir = cluster.slots[at].dir.path();
+    let slot = &cluster.slots[at];
     for _ in 0..count {
-        let before = snapshot_index(dir);
-        while snapshot_index(dir) == before {
+        let before = slot.snapshot_index(GROUP);
+        while slot.snapshot_index(GROUP) == before {
             expected.put(group, 1 << 10).await;
         }
     }
@@ -67,120 +58,128 @@ fn backfill_bytes_left(node: &Groups) -> Option<u64> {
     reports.iter().find(|report| report.kind == CopyKind::Backfill)?.bytes_left
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn backfill_outlasts_snapshots_leader_change_and_restarts_without_copying_twice() {
-    let (mut cluster, mut groups, mut expected) = left_behind(400, 64 << 10).await;
-    let third = cluster.open(2, paused).await;
-    advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
-    let installed = snapshot_index(cluster.slots[2].dir.path());
+#[test]
+fn backfill_outlasts_snapshots_leader_change_and_restarts_without_copying_twice() {
+    simulator::test(async |world| {
+        let (mut cluster, mut groups, mut expected) = left_behind(&world, 400, 64 << 10).await;
+        let third = cluster.open(2, paused).await;
+        advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
+        let installed = cluster.slots[2].snapshot_index(GROUP);
 
-    write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 3).await;
-    advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
-    assert!(third.is_filling());
-    assert_eq!(snapshot_index(cluster.slots[2].dir.path()), installed);
+        write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 3).await;
+        advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
+        assert!(third.is_filling());
+        assert_eq!(cluster.slots[2].snapshot_index(GROUP), installed);
 
-    make_leader(&groups, cluster.slots[1].node).await;
-    write_through_snapshots(&cluster, 1, &groups[1], &mut expected, 3).await;
-    advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
+        make_leader(&groups, cluster.slots[1].node).await;
+        write_through_snapshots(&cluster, 1, &groups[1], &mut expected, 3).await;
+        advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
 
-    let mut copied = cluster.groups(2).copies().received_bytes(CopyKind::Backfill);
-    drop(third);
-    cluster.stop(2).await;
-    write_through_snapshots(&cluster, 1, &groups[1], &mut expected, 3).await;
-    let third = cluster.open(2, paused).await;
-    advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
-    until("the estimate excludes the bytes copied before the restart", async || {
-        let received = cluster.groups(2).copies().received_bytes(CopyKind::Backfill);
-        let lacking = expected.bytes() - copied - received;
-        let estimate = backfill_bytes_left(cluster.groups(2));
-        estimate.is_some_and(|estimate| estimate.abs_diff(lacking) < 3 * MIB)
-    })
-    .await;
+        let mut copied = cluster.groups(2).copies().received_bytes(CopyKind::Backfill);
+        drop(third);
+        cluster.stop(2).await;
+        write_through_snapshots(&cluster, 1, &groups[1], &mut expected, 3).await;
+        let third = cluster.open(2, paused).await;
+        advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
+        until("the estimate excludes the bytes copied before the restart", async || {
+            let received = cluster.groups(2).copies().received_bytes(CopyKind::Backfill);
+            let lacking = expected.bytes() - copied - received;
+            let estimate = backfill_bytes_left(cluster.groups(2));
+            estimate.is_some_and(|estimate| estimate.abs_diff(lacking) < 3 * MIB)
+        })
+        .await;
 
-    // The leader is also the source of the copy.
-    groups.pop();
-    cluster.stop(1).await;
-    groups.push(cluster.open(1, frequent_snapshots).await);
-    write_through_snapshots(&cluster, 0, &leader(&groups).await, &mut expected, 3).await;
+        // The leader is also the source of the copy.
+        groups.pop();
+        cluster.stop(1).await;
+        groups.push(cluster.open(1, frequent_snapshots).await);
+        write_through_snapshots(&cluster, 0, &leader(&groups).await, &mut expected, 3).await;
 
-    cluster.groups(2).set_copy_limit(u64::MAX);
-    let current = leader(&groups).await;
-    until("the member follows the log under writes", async || {
-        expected.put(&current, 100).await;
-        let status = current.status().await.unwrap();
-        status.peers.iter().all(|peer| peer.snapshot.is_none() && peer.matched >= status.base)
-    })
-    .await;
-    expected.check(&third).await;
-    copied += cluster.groups(2).copies().received_bytes(CopyKind::Backfill);
-    let stored = expected.bytes();
-    assert!(copied <= stored + stored / 20, "copied {copied} bytes for {stored}");
-    until("the copy has ended", async || cluster.groups(2).copies().reports().is_empty()).await;
-    cluster.end().await;
+        cluster.groups(2).set_copy_limit(u64::MAX);
+        let current = leader(&groups).await;
+        until("the member follows the log under writes", async || {
+            expected.put(&current, 100).await;
+            let status = current.status().await.unwrap();
+            status.peers.iter().all(|peer| peer.snapshot.is_none() && peer.matched >= status.base)
+        })
+        .await;
+        expected.check(&third).await;
+        copied += cluster.groups(2).copies().received_bytes(CopyKind::Backfill);
+        let stored = expected.bytes();
+        assert!(copied <= stored + stored / 20, "copied {copied} bytes for {stored}");
+        until("the copy has ended", async || cluster.groups(2).copies().reports().is_empty()).await;
+        cluster.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn leader_keeps_log_for_backfilling_member_and_compacts_it_afterwards() {
-    let (mut cluster, groups, mut expected) = left_behind(200, 64 << 10).await;
-    let third = cluster.open(2, paused).await;
-    advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
-    let installed = snapshot_index(cluster.slots[2].dir.path());
-    let snapshot_bytes = cluster.groups(2).copies().received_bytes(CopyKind::Snapshot);
-    write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 4).await;
-    assert!(groups[0].status().await.unwrap().base <= installed);
+#[test]
+fn leader_keeps_log_for_backfilling_member_and_compacts_it_afterwards() {
+    simulator::test(async |world| {
+        let (mut cluster, groups, mut expected) = left_behind(&world, 200, 64 << 10).await;
+        let third = cluster.open(2, paused).await;
+        advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
+        let installed = cluster.slots[2].snapshot_index(GROUP);
+        let snapshot_bytes = cluster.groups(2).copies().received_bytes(CopyKind::Snapshot);
+        write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 4).await;
+        assert!(groups[0].status().await.unwrap().base <= installed);
 
-    cluster.groups(2).set_copy_limit(u64::MAX);
-    expected.check(&third).await;
-    let fetched = cluster.groups(2).copies().received_bytes(CopyKind::Snapshot);
-    assert_eq!(fetched, snapshot_bytes, "the member needs no second snapshot");
-    write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 2).await;
-    until_compacted(&groups, installed).await;
-    cluster.end().await;
+        cluster.groups(2).set_copy_limit(u64::MAX);
+        expected.check(&third).await;
+        let fetched = cluster.groups(2).copies().received_bytes(CopyKind::Snapshot);
+        assert_eq!(fetched, snapshot_bytes, "the member needs no second snapshot");
+        write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 2).await;
+        until_compacted(&groups, installed).await;
+        cluster.end().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn voter_is_not_throttled_at_either_end_after_leader_stops() {
-    let (mut cluster, mut groups, mut expected) = left_behind(200, 64 << 10).await;
-    let third = cluster.open(2, paused).await;
-    advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
-    write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 3).await;
-    assert!(third.is_filling());
-    cluster.groups(1).set_copy_limit(1);
-    groups.remove(0);
-    cluster.stop(0).await;
-    expected.put(&leader(&groups).await, 100).await;
-    expected.check(&third).await;
-    cluster.end().await;
+#[test]
+fn voter_is_not_throttled_at_either_end_after_leader_stops() {
+    simulator::test(async |world| {
+        let (mut cluster, mut groups, mut expected) = left_behind(&world, 200, 64 << 10).await;
+        let third = cluster.open(2, paused).await;
+        advance(cluster.groups(2), CopyKind::Backfill, MIB).await;
+        write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 3).await;
+        assert!(third.is_filling());
+        cluster.groups(1).set_copy_limit(1);
+        groups.remove(0);
+        cluster.stop(0).await;
+        expected.put(&leader(&groups).await, 100).await;
+        expected.check(&third).await;
+        cluster.end().await;
+    });
 }
 
 /// Each of the two members sees four reachable voters. Only the leader knows that both are behind.
-#[tokio::test(flavor = "multi_thread")]
-async fn leader_lifts_throttle_of_receivers_that_do_not_know_they_are_needed() {
-    let (mut cluster, mut groups) = Cluster::of(2).await;
-    for slot in &cluster.slots[3..] {
-        let node = slot.node;
-        change(&groups[..3], vec![Change::AddLearner { node, info: Bytes::new() }]).await;
-        change(&groups[..3], vec![Change::Promote { node }]).await;
-    }
-    let behind = groups[0].status().await.unwrap().last;
-    groups.truncate(3);
-    cluster.stop(3).await;
-    cluster.stop(4).await;
-    let mut expected = Expected::default();
-    for _ in 0..160 {
-        expected.put(&groups[0], 64 << 10).await;
-    }
-    write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 2).await;
-    until_compacted(&groups, behind).await;
-    for at in [3, 4] {
-        let member = cluster.open(at, paused).await;
-        advance(cluster.groups(at), CopyKind::Backfill, MIB).await;
-        assert!(member.is_filling());
-    }
-    groups.pop();
-    cluster.stop(2).await;
-    expected.put(&groups[0], 100).await;
-    cluster.end().await;
+#[test]
+fn leader_lifts_throttle_of_receivers_that_do_not_know_they_are_needed() {
+    simulator::test(async |world| {
+        let (mut cluster, mut groups) = Cluster::of(&world, 2).await;
+        for slot in &cluster.slots[3..] {
+            let node = slot.node;
+            change(&groups[..3], vec![Change::AddLearner { node, info: Bytes::new() }]).await;
+            change(&groups[..3], vec![Change::Promote { node }]).await;
+        }
+        let behind = groups[0].status().await.unwrap().last;
+        groups.truncate(3);
+        cluster.stop(3).await;
+        cluster.stop(4).await;
+        let mut expected = Expected::default();
+        for _ in 0..160 {
+            expected.put(&groups[0], 64 << 10).await;
+        }
+        write_through_snapshots(&cluster, 0, &groups[0], &mut expected, 2).await;
+        until_compacted(&groups, behind).await;
+        for at in [3, 4] {
+            let member = cluster.open(at, paused).await;
+            advance(cluster.groups(at), CopyKind::Backfill, MIB).await;
+            assert!(member.is_filling());
+        }
+        groups.pop();
+        cluster.stop(2).await;
+        expected.put(&groups[0], 100).await;
+        cluster.end().await;
+    });
 }
 
 const PAGE_BYTES: usize = 256 << 10;
@@ -217,61 +216,57 @@ impl StateMachine for Pages {
     }
 }
 
-/// Overwrites pages until the leader, whose directory is `dir`, has taken `count` more snapshots.
-async fn overwrite_through_snapshots(leader: &Group<Pages>, dir: &Path, count: usize) {
+/// Overwrites pages until the leader, which runs in `slot`, has taken `count` more snapshots.
+async fn overwrite_through_snapshots(leader: &Group<Pages>, slot: &NodeSlot, count: usize) {
     for _ in 0..count {
-        let before = snapshot_index(dir);
+        let before = slot.snapshot_index(GROUP);
         for _ in 0..PAGES {
             let filler = leader.applied().borrow().0 as u8;
             leader.propose(vec![filler; PAGE_BYTES].into()).await.unwrap();
         }
-        until("the leader has a new snapshot", async || snapshot_index(dir) > before).await;
+        until("the leader has a new snapshot", async || slot.snapshot_index(GROUP) > before).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn snapshot_download_resumes_after_newer_snapshots_and_restart_and_log_continues_it() {
-    let mut slots = Vec::new();
-    let mut nodes = Vec::new();
-    for _ in 0..3 {
-        let (slot, node) = NodeSlot::new(|config| config).await;
-        slots.push(slot);
-        nodes.push(node);
-    }
-    let start = async |node: &Groups| {
-        node.set_peer_urls(peer_urls(&slots)).await;
-        let of: Vec<NodeId> = slots.iter().map(|slot| slot.node).collect();
-        let initial = InitialMembership::Founders { of, first: slots[0].node };
-        node.start_with(GROUP, Pages::new(), initial).await.unwrap()
-    };
-    nodes.pop().unwrap().stop().await;
-    let groups = [start(nodes[0].groups()).await, start(nodes[1].groups()).await];
-    make_leader(&groups, slots[0].node).await;
-    let leader_dir = slots[0].dir.path();
-    overwrite_through_snapshots(&groups[0], leader_dir, 2).await;
-    until("the log is compacted", async || groups[0].status().await.unwrap().base > Index(1)).await;
+#[test]
+fn snapshot_download_resumes_after_newer_snapshots_and_restart_and_log_continues_it() {
+    simulator::test(async |world| {
+        let (slots, mut nodes) = start_nodes(&world, 3, |config| config).await;
+        let start = async |node: &RunningNode| {
+            node.groups().set_peer_urls(peer_urls(&slots)).await;
+            let of: Vec<NodeId> = slots.iter().map(|slot| slot.node).collect();
+            let initial = InitialMembership::Founders { of, first: slots[0].node };
+            node.start(GROUP, Pages::new(), initial).await
+        };
+        nodes.pop().unwrap().stop().await;
+        let groups = [start(&nodes[0]).await, start(&nodes[1]).await];
+        make_leader(&groups, slots[0].node).await;
+        overwrite_through_snapshots(&groups[0], &slots[0], 2).await;
+        until("the log is compacted", async || groups[0].status().await.unwrap().base > Index(1))
+            .await;
 
-    let third = slots[2].open(|config| Config { copy_bytes_per_second: 1, ..config }).await;
-    let member = start(third.groups()).await;
-    advance(third.groups(), CopyKind::Snapshot, 9 * MIB).await;
-    overwrite_through_snapshots(&groups[0], leader_dir, 2).await;
-    let mut downloaded = third.groups().copies().received_bytes(CopyKind::Snapshot);
-    drop(member);
-    third.stop().await;
+        let third = slots[2].open(|config| Config { copy_bytes_per_second: 1, ..config }).await;
+        let member = start(&third).await;
+        advance(third.groups(), CopyKind::Snapshot, 9 * MIB).await;
+        overwrite_through_snapshots(&groups[0], &slots[0], 2).await;
+        let mut downloaded = third.groups().copies().received_bytes(CopyKind::Snapshot);
+        drop(member);
+        third.stop().await;
 
-    let third = slots[2].open(|config| config).await;
-    let member = start(third.groups()).await;
-    let last = groups[0].status().await.unwrap().last;
-    until("the member has caught up", async || *member.applied().borrow() >= last).await;
-    let pages = groups[0].query(|state| state.pages.clone()).await.unwrap();
-    assert!(member.local(move |state| state.pages == pages).await.unwrap());
-    assert_eq!(member.local(|state| state.restores).await.unwrap(), 1);
-    downloaded += third.groups().copies().received_bytes(CopyKind::Snapshot);
-    let size = (PAGES * PAGE_BYTES) as u64;
-    // The restart loses the bytes that were still in memory.
-    assert!(downloaded <= size + 5 * MIB, "downloaded {downloaded} bytes for {size}");
-    nodes.push(third);
-    for node in nodes {
-        node.stop().await;
-    }
+        let third = slots[2].open(|config| config).await;
+        let member = start(&third).await;
+        let last = groups[0].status().await.unwrap().last;
+        until("the member has caught up", async || *member.applied().borrow() >= last).await;
+        let pages = groups[0].query(|state| state.pages.clone()).await.unwrap();
+        assert!(member.local(move |state| state.pages == pages).await.unwrap());
+        assert_eq!(member.local(|state| state.restores).await.unwrap(), 1);
+        downloaded += third.groups().copies().received_bytes(CopyKind::Snapshot);
+        let size = (PAGES * PAGE_BYTES) as u64;
+        // The restart loses the bytes that were still in memory.
+        assert!(downloaded <= size + 5 * MIB, "downloaded {downloaded} bytes for {size}");
+        nodes.push(third);
+        for node in nodes {
+            node.stop().await;
+        }
+    });
 }

@@ -1,5 +1,5 @@
-//! Integration tests on the real file system. This file covers single-node durability, ordering and
-//! restart.
+//! Integration tests. Those that use `fixture` run in the simulator, and the others on the real file system.
+//! This file covers single-node durability, ordering and restart.
 
 #[cfg(test)]
 mod backfill;

@@ -5,93 +5,84 @@ use std::time::Duration;
 use bytes::Bytes;
 use consensus::{GroupId, Index, NodeId};
 use futures_util::StreamExt as _;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use futures_util::stream;
 use raft_node::{Config, Group, InitialMembership};
-use testkit::VirtualTime;
 
 use super::Host;
-use super::fixture::{NodeSlot, RunningNode, peer_urls};
+use super::fixture::{RunningNode, start_nodes};
 use super::journal::Journal;
 use super::until;
 
 const GROUPS: u64 = 2_000;
 /// Concurrent group starts per node.
 const START_CONCURRENCY: usize = 64;
-/// Interval between two observations of all groups: 10 heartbeats.
+/// Interval between two observations of all groups: 5 heartbeats.
 const OBSERVATION_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Starts three connected nodes. The slots own their data directories.
-///
-/// They run on [`VirtualTime`], so that neither a stall nor a backlog of work causes elections.
-async fn three_nodes() -> (Vec<NodeSlot>, Vec<RunningNode>) {
-    VirtualTime::enable();
-    let mut slots = Vec::new();
-    let mut nodes = Vec::new();
-    for _ in 0..3 {
-        let (slot, node) = NodeSlot::new(|config| config).await;
-        slots.push(slot);
-        nodes.push(node);
-    }
-    for node in &nodes {
-        node.groups().set_peer_urls(peer_urls(&slots)).await;
-    }
-    (slots, nodes)
-}
 
 /// The preferred member only has a head start, which it can lose with a slow disk. Without the
 /// preference, a streak of this length would be very unlikely.
-#[tokio::test]
-async fn new_group_elects_preferred_leader() {
-    const STREAK: u64 = 9;
-    let (_slots, nodes) = three_nodes().await;
-    let mut id = 100;
-    let mut streak = 0;
-    while streak < STREAK {
-        id += 1;
-        assert!(id < 300, "the preferred member never won {STREAK} elections in a row");
-        let preferred = id as usize % nodes.len();
-        let members = start(&nodes, GroupId(id), preferred).await;
-        until("the group has a leader", async || leader(&members).is_some()).await;
-        streak = if leader(&members) == Some(preferred) { streak + 1 } else { 0 };
-    }
-    for node in nodes {
-        node.stop().await;
-    }
+#[test]
+fn new_group_elects_preferred_leader() {
+    simulator::test(async |world| {
+        const STREAK: u64 = 9;
+        let (_slots, nodes) = start_nodes(&world, 3, |config| config).await;
+        let mut id = 100;
+        let mut streak = 0;
+        while streak < STREAK {
+            id += 1;
+            assert!(id < 300, "the preferred member never won {STREAK} elections in a row");
+            let preferred = id as usize % nodes.len();
+            let members = start(&nodes, GroupId(id), preferred).await;
+            until("the group has a leader", async || leader(&members).is_some()).await;
+            streak = if leader(&members) == Some(preferred) { streak + 1 } else { 0 };
+        }
+        for node in nodes {
+            node.stop().await;
+        }
+    });
 }
 
 /// Idle groups send nothing, so peer traffic does not grow with their number.
-#[tokio::test]
-async fn two_thousand_groups_elect_leaders_and_quiesce() {
-    let (_slots, nodes) = three_nodes().await;
-    let starts = (0..GROUPS).map(|at| start(&nodes, GroupId(100 + at), at as usize % nodes.len()));
-    let groups: Vec<_> = stream::iter(starts).buffered(START_CONCURRENCY).collect().await;
-    for members in &groups {
-        until("the group has a leader", async || leader(members).is_some()).await;
-    }
+#[test]
+fn two_thousand_groups_elect_leaders_and_quiesce() {
+    simulator::test(async |world| {
+        let (_slots, nodes) = start_nodes(&world, 3, |config| config).await;
+        let starts =
+            (0..GROUPS).map(|at| start(&nodes, GroupId(100 + at), at as usize % nodes.len()));
+        let groups: Vec<_> = stream::iter(starts).buffered(START_CONCURRENCY).collect().await;
+        for members in &groups {
+            until("the group has a leader", async || leader(members).is_some()).await;
+        }
 
-    // An idle group sends nothing. Heartbeats are per pair of nodes.
-    let sent = |nodes: &[RunningNode]| -> u64 { nodes.iter().map(RunningNode::messages).sum() };
-    until("the groups quiesce", async || {
-        let now = sent(&nodes);
-        tokio::time::sleep(OBSERVATION_INTERVAL).await;
-        sent(&nodes) == now
-    })
-    .await;
+        // An idle group sends nothing. Heartbeats are per pair of nodes.
+        let sent = |nodes: &[RunningNode]| -> u64 { nodes.iter().map(RunningNode::messages).sum() };
+        until("the groups quiesce", async || {
+            let now = sent(&nodes);
+            tokio::time::sleep(OBSERVATION_INTERVAL).await;
+            sent(&nodes) == now
+        })
+        .await;
 
-    // Drain the first node. A transfer can expire, so a drain resigns until the node leads nothing.
-    let led = |node| groups.iter().filter(|members| leader(members) == Some(node)).count();
-    until("the others lead", async || {
-        nodes[0].groups().resign_all().await;
-        tokio::time::sleep(OBSERVATION_INTERVAL).await;
-        led(1) + led(2) == groups.len()
-    })
-    .await;
-    assert!(led(1) > GROUPS as usize / 5 && led(2) > GROUPS as usize / 5, "{} {}", led(1), led(2));
-    drop(groups);
-    for node in nodes {
-        node.stop().await;
-    }
+        // Drain the first node. A transfer can expire, so a drain resigns until the node leads nothing.
+        let led = |node| groups.iter().filter(|members| leader(members) == Some(node)).count();
+        until("the others lead", async || {
+            nodes[0].groups().resign_all().await;
+            tokio::time::sleep(OBSERVATION_INTERVAL).await;
+            led(1) + led(2) == groups.len()
+        })
+        .await;
+        assert!(
+            led(1) > GROUPS as usize / 5 && led(2) > GROUPS as usize / 5,
+            "{} {}",
+            led(1),
+            led(2)
+        );
+        drop(groups);
+        for node in nodes {
+            node.stop().await;
+        }
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,9 +113,9 @@ async fn start(nodes: &[RunningNode], group: GroupId, preferred: usize) -> Vec<G
     let of: Vec<NodeId> = nodes.iter().map(|node| node.groups().node()).collect();
     let starts = nodes.iter().map(|node| {
         let initial = InitialMembership::Founders { of: of.clone(), first: of[preferred] };
-        node.groups().start_with(group, Journal::default(), initial)
+        node.start(group, Journal::default(), initial)
     });
-    try_join_all(starts).await.unwrap()
+    join_all(starts).await
 }
 
 /// Returns the index of the first member that leads.

@@ -1,40 +1,72 @@
 //! Damage that a read or a transfer finds is repaired while the group runs.
+//!
+//! A read blocks its thread until the repair, so the tests of reads cannot run in the simulator.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
+use consensus::Membership;
+use futures_util::future::join_all;
 use raft_node::{Config, Group, ReadError};
 use storage::Scrub as _;
+use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use super::backfill::{Cluster, Expected, PayloadIndex, frequent_snapshots, left_behind};
+use super::backfill::{Expected, GROUP, PayloadIndex, frequent_snapshots, left_behind};
+use super::cluster::{LONG_ELECTION_MS, Node, NodeResources};
+use super::fixture::{make_leader, snapshot_path};
 use super::until;
 
-fn uncached(mut config: Config) -> Config {
-    config.wal.cache_bytes = 0;
-    config
+/// Three members that read 10 entries from their disks, and repair them.
+struct Filled {
+    nodes: Vec<Node>,
+    dirs: Vec<TempDir>,
+    groups: Vec<Group<PayloadIndex>>,
+    expected: Expected,
+    repairs: JoinSet<()>,
 }
 
-/// Returns three members that read 10 entries from their disks.
-async fn filled() -> (Cluster, Vec<Group<PayloadIndex>>, Expected) {
-    let (cluster, groups) = Cluster::with(0, uncached).await;
-    let mut expected = Expected::default();
-    for _ in 0..10 {
-        expected.put(&groups[0], 5000).await;
+impl Filled {
+    async fn start() -> Self {
+        let mut nodes = Vec::new();
+        let mut dirs = Vec::new();
+        let mut members = Vec::new();
+        for _ in 0..3 {
+            let resources = NodeResources::new().await;
+            let info = resources.info();
+            let mut config = Config { election_ms: LONG_ELECTION_MS, ..resources.config() };
+            config.wal.cache_bytes = 0;
+            let (node, dir) = Node::open(resources, config).await;
+            members.push((node.node(), info.encode()));
+            nodes.push(node);
+            dirs.push(dir);
+        }
+        let mut groups = Vec::new();
+        for node in &nodes {
+            let initial = Membership::of(members.clone()).into();
+            let started = node.host.groups.start_with(GROUP, PayloadIndex::default(), initial);
+            groups.push(started.await.unwrap());
+        }
+        make_leader(&groups, nodes[0].node()).await;
+        let mut expected = Expected::default();
+        for _ in 0..10 {
+            expected.put(&groups[0], 5000).await;
+        }
+        for group in &groups {
+            expected.check(group).await;
+        }
+        let repairs = nodes.iter().map(|node| node.host.groups.clone().repair()).collect();
+        Self { nodes, dirs, groups, expected, repairs }
     }
-    for group in &groups {
-        expected.check(group).await;
+
+    async fn end(mut self) {
+        self.repairs.shutdown().await;
+        join_all(self.nodes.into_iter().map(Node::stop)).await;
     }
-    (cluster, groups, expected)
 }
 
-/// Starts the repairs of the first `count` members.
-fn repair(cluster: &Cluster, count: usize) -> JoinSet<()> {
-    (0..count).map(|at| cluster.groups(at).clone().repair()).collect()
-}
-
-fn corrupt_entry(cluster: &Cluster, at: usize, number: usize) {
-    let path = cluster.slots[at].dir.path().join(format!("wal/{:016x}.wal", 1));
+fn corrupt_entry(dir: &TempDir, number: usize) {
+    let path = dir.path().join(format!("wal/{:016x}.wal", 1));
     let file = fs::File::options().read(true).write(true).open(path).unwrap();
     let mut bytes = vec![0; 1 << 20];
     let text = format!("body {number} ");
@@ -45,52 +77,50 @@ fn corrupt_entry(cluster: &Cluster, at: usize, number: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_succeed_when_every_member_has_another_corrupt_entry() {
-    let (cluster, groups, mut expected) = filled().await;
-    let mut repairs = repair(&cluster, 3);
-    for at in 0..3 {
-        corrupt_entry(&cluster, at, at);
+    let mut cluster = Filled::start().await;
+    for (at, dir) in cluster.dirs.iter().enumerate() {
+        corrupt_entry(dir, at);
     }
-    for (at, group) in groups.iter().enumerate() {
-        expected.check(group).await;
-        cluster.groups(at).scrub(&mut |_| true).unwrap();
-        assert_eq!(cluster.groups(at).damage_found(), 1);
-        assert!(cluster.groups(at).damaged_files().is_empty());
+    for (node, group) in cluster.nodes.iter().zip(&cluster.groups) {
+        cluster.expected.check(group).await;
+        node.host.groups.scrub(&mut |_| true).unwrap();
+        assert_eq!(node.host.groups.damage_found(), 1);
+        assert!(node.host.groups.damaged_files().is_empty());
     }
-    expected.put(&groups[0], 10).await;
-    repairs.shutdown().await;
+    cluster.expected.put(&cluster.groups[0], 10).await;
     cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entry_without_intact_copy_stops_only_idle_member_that_reads_it() {
-    let (cluster, groups, mut expected) = filled().await;
-    let mut repairs = repair(&cluster, 3);
-    for at in 0..3 {
-        corrupt_entry(&cluster, at, 4);
+    let mut cluster = Filled::start().await;
+    for dir in &cluster.dirs {
+        corrupt_entry(dir, 4);
     }
-    let read = groups[2].read(consensus::Index(1), usize::MAX).await;
+    let read = cluster.groups[2].read(consensus::Index(1), usize::MAX).await;
     assert!(matches!(read, Err(ReadError::Corrupt { .. })));
-    groups[2].ended().await;
-    expected.put(&groups[0], 10).await;
-    assert!((0..3).all(|at| cluster.groups(at).damaged_files().len() == 1));
-    repairs.shutdown().await;
+    cluster.groups[2].ended().await;
+    cluster.expected.put(&cluster.groups[0], 10).await;
+    assert!(cluster.nodes.iter().all(|node| node.host.groups.damaged_files().len() == 1));
     cluster.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn corrupt_snapshot_of_idle_leader_is_rewritten_for_lagging_member() {
-    let (mut cluster, _groups, expected) = left_behind(10, 10).await;
-    let mut repairs = repair(&cluster, 2);
-    for slot in &cluster.slots[..2] {
-        let path = slot.dir.path().join(format!("snapshots/{:016x}.snapshot", 9));
-        fs::File::options().write(true).open(path).unwrap().write_all_at(b"????", 60).unwrap();
-    }
-    expected.check(&cluster.open(2, frequent_snapshots).await).await;
-    until("the scrub finds no damage on the follower", async || {
-        cluster.groups(1).scrub(&mut |_| true).unwrap();
-        cluster.groups(1).damaged_files().is_empty()
-    })
-    .await;
-    repairs.shutdown().await;
-    cluster.end().await;
+#[test]
+fn corrupt_snapshot_of_idle_leader_is_rewritten_for_lagging_member() {
+    simulator::test(async |world| {
+        let (mut cluster, _groups, expected) = left_behind(&world, 10, 10).await;
+        let repair = |at: usize| cluster.slots[at].machine.run(cluster.groups(at).clone().repair());
+        let mut repairs: JoinSet<()> = (0..2).map(repair).collect();
+        for slot in &cluster.slots[..2] {
+            slot.machine.disk().flip_bit(&snapshot_path(GROUP), 60 * 8);
+        }
+        expected.check(&cluster.open(2, frequent_snapshots).await).await;
+        until("the scrub finds no damage on the follower", async || {
+            cluster.groups(1).scrub(&mut |_| true).unwrap();
+            cluster.groups(1).damaged_files().is_empty()
+        })
+        .await;
+        repairs.shutdown().await;
+        cluster.end().await;
+    });
 }
