@@ -58,7 +58,8 @@ impl Run {
         let evidence = Evidence(Arc::clone(&recorder));
         cluster.start().await;
         let mut rng = Rng::new(seed);
-        let load = Load::start(cluster.endpoints(), recorder, intensity.pace(), &mut rng);
+        let mut load = Load::start(cluster.endpoints(), recorder, intensity.pace(), &mut rng);
+        load.start_watches();
         let run = Self { evidence, name, load: Some(load), rng, cluster };
         run.progress(25).await;
         run

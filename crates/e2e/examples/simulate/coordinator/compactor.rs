@@ -1,6 +1,5 @@
-//! A client that compacts the store behind the watches. A watch that is told of a compaction fails the run.
+//! A client that compacts the store up to the slowest watch. A `compacted` event therefore fails the run.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use reqwest::Method;
@@ -12,21 +11,16 @@ use super::histories::Positions;
 use super::load::endpoint::Endpoint;
 use super::load::http::send;
 
-const INTERVAL: Duration = Duration::from_secs(1);
-/// The intervals that the other watches have to pass a revision. Only an interval in which all members
-/// deliver events counts.
-const GRACE_INTERVALS: usize = 6;
+const INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(endpoints: Vec<Endpoint>, positions: Positions, mut rng: Rng) {
-    let mut passed = VecDeque::new();
+    let mut compacted = 0;
     loop {
         sleep(INTERVAL).await;
         let slowest = positions.borrow().iter().copied().min().unwrap();
-        if slowest > passed.back().copied().unwrap_or(0) {
-            passed.push_back(slowest);
-        }
-        if passed.len() > GRACE_INTERVALS {
-            let body = json!({ "revision": passed.pop_front() });
+        if slowest > compacted {
+            compacted = slowest;
+            let body = json!({ "revision": compacted });
             let endpoint = rng.pick(&endpoints).unwrap();
             send(endpoint.request(Method::POST, "/v3/kv/compaction").json(&body)).await;
         }

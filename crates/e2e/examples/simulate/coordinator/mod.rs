@@ -6,7 +6,7 @@
 //! | `load` | Clients that change members: registers, transactions, watches, leases, locks and elections |
 //! | `pace` | The times at which those clients send requests |
 //! | `sessions`, `histories` | Clients that stay with one member, and whose progress is checked |
-//! | `compactor` | Compacts the store behind the watches |
+//! | `compactor` | Compacts the store behind `histories` |
 //! | `record`, `checker` | The clients' history, and its safety checks |
 
 #[path = "../../../tests/faults/checker.rs"]
@@ -64,12 +64,16 @@ pub(crate) async fn run(world: &World) -> Result<Duration, String> {
     let compactor = rng
         .chance(1, 2)
         .then(|| spawn_local(compactor::run(endpoints.clone(), histories.positions(), rng.fork())));
+    // The compactor knows only the positions of `histories`.
+    if compactor.is_none() {
+        load.start_watches();
+    }
 
     nemesis::run(&cluster, &progress, &Fault::ALL, 1 + rng.index(MAX_FAULTS)).await?;
     let longest_stall = progress.check().await?;
     pacer.stop_waiting();
     // The clients now run at their full rate, which is too expensive for every seed.
-    if rng.chance(1, 8) {
+    if compactor.is_none() && rng.chance(1, 4) {
         load.await_grpc_coverage().await;
     }
     match compactor {

@@ -116,7 +116,6 @@ impl Load {
         });
         let goal = watch::Sender::new(None);
         let mut workers = JoinSet::new();
-        let mut watchers = JoinSet::new();
         for process in 0..WRITERS {
             workers.spawn(registers::Writer::new(process, Arc::clone(&shared), rng.fork()).run());
         }
@@ -135,6 +134,12 @@ impl Load {
             let observer = observers::Observer::new(queue.name, Arc::clone(&shared), rng.fork());
             workers.spawn(observer.run());
         }
+        Self { workers, watchers: JoinSet::new(), shared, goal }
+    }
+
+    /// Starts the watches. They begin at the first revision, so the store must not be compacted.
+    pub(crate) fn start_watches(&mut self) {
+        let Self { watchers, shared, goal, .. } = self;
         let endpoints_from = |number: usize| {
             let mut endpoints = shared.endpoints.clone();
             let count = endpoints.len();
@@ -157,9 +162,8 @@ impl Load {
         }
         for prefix in GRPC_WATCHED {
             let name = format!("gRPC watch of {prefix:?}");
-            watchers.spawn(grpc_watch::follow(name, Arc::clone(&shared), prefix, goal.subscribe()));
+            watchers.spawn(grpc_watch::follow(name, Arc::clone(shared), prefix, goal.subscribe()));
         }
-        Self { workers, watchers, shared, goal }
     }
 
     /// Waits for `more` further acknowledged writes.
