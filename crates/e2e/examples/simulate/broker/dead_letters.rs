@@ -32,7 +32,7 @@ pub(super) async fn run(clients: &Clients) -> Check {
     let [first, second] = clients.two_nodes();
     let producers = vec![
         produce(clients, first, &routes, Deduplication::NoRetry).boxed_local(),
-        produce(clients, second, &routes, Deduplication::DeduplicationId).boxed_local(),
+        produce(clients, second, &routes, Deduplication::MessageId).boxed_local(),
     ];
     let mut consumers = failing.consumers(clients);
     consumers.extend(dead.consumers(clients));

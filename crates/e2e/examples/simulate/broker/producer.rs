@@ -21,7 +21,7 @@ pub(super) struct Route<'a> {
 pub(super) enum Deduplication {
     /// It sends each message only once. The other kinds retry until a message is acknowledged.
     NoRetry,
-    DeduplicationId,
+    MessageId,
     IdempotencyKey,
     SequenceNumber,
 }
@@ -36,7 +36,7 @@ impl Deduplication {
     fn headers(self, producer: &str, number: u64) -> Vec<(&'static str, String)> {
         match self {
             Self::NoRetry => Vec::new(),
-            Self::DeduplicationId => vec![("x-dedup-id", self.body(producer, number))],
+            Self::MessageId => vec![("x-dedup-id", self.body(producer, number))],
             Self::IdempotencyKey => vec![("idempotency-key", self.body(producer, number))],
             Self::SequenceNumber => vec![
                 ("x-producer-id", producer.to_owned()),

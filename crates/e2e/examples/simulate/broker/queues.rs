@@ -27,7 +27,7 @@ pub(super) async fn run(clients: &Clients) -> Check {
     let producers = vec![
         produce(clients, first, &routes, Deduplication::NoRetry).boxed_local(),
         produce(clients, first, &routes, Deduplication::IdempotencyKey).boxed_local(),
-        produce(clients, second, &routes, Deduplication::DeduplicationId).boxed_local(),
+        produce(clients, second, &routes, Deduplication::MessageId).boxed_local(),
     ];
     let traffic = async {
         all(producers).await?;
