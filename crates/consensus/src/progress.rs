@@ -126,6 +126,11 @@ impl Progress {
             Mode::Probe => self.replicate(),
             // The follower has installed the offered snapshot, or one after which the log continues.
             Mode::Snapshot(index) if self.matched >= index.min(base) => self.replicate(),
+            // A follower whose installation is blocked accepts appends, but acknowledges none. Only a
+            // probe leads to the offer of a newer snapshot.
+            Mode::Replicate if matched == Index::ZERO && self.matched < base => {
+                self.probe_from(self.matched.next());
+            }
             Mode::Snapshot(_) | Mode::Replicate => {}
         }
         advanced
@@ -147,7 +152,7 @@ impl Progress {
         self.next = next.max(self.matched.next());
     }
 
-    /// Resends everything unacknowledged, because its connection has closed.
+    /// Resends everything unacknowledged, after a new connection or a restart of the follower.
     pub(crate) fn retransmit(&mut self) {
         match self.mode {
             Mode::Probe | Mode::Snapshot(_) => {
@@ -219,5 +224,22 @@ impl Progress {
                 || !self.in_flight.is_empty()
                 || self.matched < last
                 || self.acked_commit < commit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follower_that_acknowledges_nothing_is_probed_once_its_entries_are_compacted() {
+        let mut progress = Progress::new(Index(1), true);
+        progress.handle_matched(Index::ZERO, Index::ZERO);
+        progress.next = Index(11);
+        progress.handle_matched(Index::ZERO, Index::ZERO);
+        assert_eq!((progress.mode, progress.next), (Mode::Replicate, Index(11)));
+
+        progress.handle_matched(Index::ZERO, Index(5));
+        assert_eq!((progress.mode, progress.next), (Mode::Probe, Index(1)));
     }
 }

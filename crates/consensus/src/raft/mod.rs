@@ -52,7 +52,7 @@ pub struct Config {
     /// use the same value. Different values per group spread the new leaders across nodes.
     pub first_in_turn: u64,
     /// Time without a reply after which the leader checks whether a follower has received its appends,
-    /// and repeats its other messages.
+    /// and retries its other messages.
     pub retry_ms: u64,
     /// Size limit of the entries in one append. A single entry may exceed it.
     pub max_append_bytes: usize,

@@ -18,7 +18,7 @@ use crate::cluster::{Command, HostRequest, Oracle, Store};
 pub(crate) struct Budget {
     /// Election timeouts.
     pub(crate) timeouts: u8,
-    /// Retransmission timeouts of leaders.
+    /// Timeouts after which a leader checks the receipt of its appends.
     pub(crate) retries: u8,
     pub(crate) proposals: u8,
     pub(crate) reads: u8,
