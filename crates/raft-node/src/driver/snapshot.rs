@@ -90,7 +90,8 @@ impl Driver {
                 Err(_stopping) => return,
             };
             let fits = |entry: &Entry| entries.contains(&entry.index);
-            let entries: Vec<Entry> = read.into_iter().filter(fits).collect();
+            let mut entries: Vec<Entry> = read.into_iter().filter(fits).collect();
+            truncate_to_cost(&mut entries, max_bytes);
             if let Some(throttle) = throttle {
                 throttle.take(entries.iter().map(Entry::cost).sum()).await;
             }
@@ -145,5 +146,37 @@ impl Driver {
         self.disk.block_writes(group, ticket);
         let file = UnsavedSnapshot { ticket, snapshot, body: fetched.body };
         self.send_to_apply(ApplyInput::Install { group, file });
+    }
+}
+
+/// Keeps at least one entry. The WAL limits a read by its payloads, but a follower admits an append by
+/// its cost, which is much higher for small entries.
+fn truncate_to_cost(entries: &mut Vec<Entry>, max_bytes: usize) {
+    let mut cost = 0;
+    let first_excess = entries.iter().position(|entry| {
+        cost += entry.cost();
+        cost > max_bytes
+    });
+    if let Some(position) = first_excess {
+        entries.truncate(position.max(1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use consensus::Term;
+
+    use super::*;
+
+    #[test]
+    fn loaded_entries_are_limited_by_cost_but_never_to_none() {
+        let entry = |index| Entry::command(Term(1), Index(index), Bytes::from_static(b"x"));
+        let cost = entry(1).cost();
+        for (max_bytes, expected) in [(0, 1), (3 * cost + 1, 3), (10 * cost, 10)] {
+            let mut entries: Vec<_> = (1..=10).map(entry).collect();
+            truncate_to_cost(&mut entries, max_bytes);
+            assert_eq!(entries.len(), expected);
+        }
     }
 }
