@@ -109,7 +109,7 @@ async fn local_nodes_are_used_in_order_unless_they_belong_to_another_cluster() {
 
 #[test]
 fn doctor_finds_loss_on_any_broker_from_one_endpoint() {
-    let cluster = Cluster::start(&["--brokers", "3"]);
+    let cluster = Cluster::start(&["--only", "broker", "--nodes", "3"]);
     cluster.until(&["queue", "create", "lossy", "--max-deliveries", "1"]);
     cluster.until(&["queue", "send", "lossy", "a"]);
     let delivery = cluster.json(&["queue", "receive", "lossy", "--wait", "20"]);
