@@ -118,12 +118,17 @@ pub fn read_committed<'a>(
     edit: &'a Edit<'a>,
 ) -> Outcome<'a> {
     Box::pin(async move {
-        if let Ok(response) = resource.read(broker).await {
-            return Ok(response);
-        }
+        let read = resource.read(broker).await;
         let after = broker.node.local_catalog().await.ok();
         // While the resource exists, only `after` is sure to have the values that the write has kept.
         let with_resource = after.as_ref().filter(|after| resource.describe(broker, after).is_ok());
+        // A read that overlaps the deletion may have seen only a part of the settings.
+        let is_deleted = after.is_some() && with_resource.is_none();
+        if let Ok(response) = read
+            && !is_deleted
+        {
+            return Ok(response);
+        }
         // `before` may be older than a resource that the write refers to.
         let catalogs = [with_resource, Some(before), after.as_ref()];
         let describe = |catalog: &Catalog| {
