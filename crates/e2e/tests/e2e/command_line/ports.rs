@@ -11,8 +11,10 @@ const USED_PORTS: [u16; 17] = [
     2379, 2380, 4222, 5672, 6300, 6301, 6379, 7070, 7071, 8080, 8081, 8500, 8600, 9092, 16300,
     16301, 16479,
 ];
-/// The client ports of the other possible nodes, which `quartet status` probes.
-const PROBED_PORTS: [u16; 7] = [17070, 18080, 22379, 26300, 27070, 28080, 32379];
+/// The client ports of the other possible nodes, which `quartet status` probes, and the peer ports of
+/// the other brokers and coordinators. Most are in the ephemeral range, so only a reservation keeps them free.
+const OTHER_PORTS: [u16; 11] =
+    [17070, 17071, 18080, 22379, 22380, 26300, 27070, 27071, 28080, 32379, 32380];
 
 /// These offsets put the used ports above those of [`free_port`] and below the ephemeral range.
 const OFFSETS: Range<u16> = 13_700..16_288;
@@ -31,7 +33,7 @@ impl Reservation {
     }
 
     fn at(offset: u16) -> Option<Self> {
-        let ports = USED_PORTS.iter().chain(&PROBED_PORTS);
+        let ports = USED_PORTS.iter().chain(&OTHER_PORTS);
         let sockets = ports.map(|port| reserve(port + offset)).collect::<Option<_>>()?;
         Some(Self { offset, _sockets: sockets })
     }
