@@ -11,7 +11,7 @@ use super::history::History;
 use super::producer::{Deduplication, Route, produce};
 use super::rest::configure;
 
-const QUEUE: &str = "/v1/queues/work";
+const QUEUE: &str = "/v1/queues/jobs";
 
 pub(super) async fn create(clients: &Clients) -> Check {
     let is_fifo = clients.world.rng().chance(1, 4);
@@ -20,8 +20,8 @@ pub(super) async fn create(clients: &Clients) -> Check {
 }
 
 pub(super) async fn run(clients: &Clients) -> Check {
-    let history = History::of_queue("work");
-    let routes = [Route { path: "/v1/queues/work/messages", destinations: vec![&history] }];
+    let history = History::of_queue("jobs");
+    let routes = [Route { path: "/v1/queues/jobs/messages", destinations: vec![&history] }];
     let queue = Source { path: QUEUE, history: &history, settlement: Settlement::Ack };
     let [first, second] = clients.two_nodes();
     let producers = vec![
