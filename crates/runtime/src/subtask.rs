@@ -67,7 +67,7 @@ impl<T: 'static> Future for Subtask<T> {
     }
 }
 
-/// The output passes through a channel, so that the task itself drops an output that nobody waits for.
+/// The output passes through a channel, so the task drops it if the caller has dropped the handle.
 /// Tokio would drop it after the tracker has released the task.
 #[derive(Debug)]
 struct Handle {
