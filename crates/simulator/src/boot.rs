@@ -43,6 +43,8 @@ pub(crate) struct Hardware {
 #[derive(Default)]
 struct HardwareState {
     disk_delay: Option<Duration>,
+    /// Resolves when the next disk operation may start.
+    disk_stall: Option<BoxFuture<'static, ()>>,
     clock_offset_ms: i64,
     power_cuts: u64,
     booted_at: Duration,
@@ -62,6 +64,10 @@ impl Hardware {
 
     pub(crate) fn set_disk_delay(&self, delay: Option<Duration>) {
         self.state.lock().disk_delay = delay;
+    }
+
+    pub(crate) fn set_disk_stall(&self, stall: BoxFuture<'static, ()>) {
+        self.state.lock().disk_stall = Some(stall);
     }
 
     pub(crate) fn set_clock_offset(&self, offset_ms: i64) {
@@ -183,7 +189,12 @@ impl Host for Boot {
         let longest = self.hardware.state.lock().disk_delay.unwrap_or(DEFAULT_DISK_DELAY);
         let longest_ms = longest.as_millis() as u64;
         let delay_ms = self.hardware.world.rng.lock().range(longest_ms / 2..longest_ms + 1);
-        tokio::time::sleep(Duration::from_millis(delay_ms)).boxed()
+        let delay = Duration::from_millis(delay_ms);
+        let stall = self.hardware.state.lock().disk_stall.take();
+        match stall {
+            Some(stall) => stall.then(move |()| tokio::time::sleep(delay)).boxed(),
+            None => tokio::time::sleep(delay).boxed(),
+        }
     }
 
     fn file_system(&self) -> &dyn Any {

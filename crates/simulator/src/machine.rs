@@ -130,6 +130,11 @@ impl Machine {
         self.hardware.set_disk_delay(delay);
     }
 
+    /// Makes the next disk operation or blocking call wait for `release`. Later ones overtake it.
+    pub fn stall_next_disk_operation(&self, release: impl Future<Output = ()> + Send + 'static) {
+        self.hardware.set_disk_stall(Box::pin(release));
+    }
+
     /// Sets the error of the wall clock. The monotonic clock is not affected.
     pub fn set_clock_offset(&self, offset_ms: i64) {
         self.hardware.set_clock_offset(offset_ms);

@@ -175,6 +175,20 @@ fn slow_disk_delays_blocking_work() {
 }
 
 #[test]
+fn stalled_disk_operation_waits_for_its_release_and_delays_no_other() {
+    simulator::test(async |world| {
+        let machine = world.machine("a");
+        machine.stall_next_disk_operation(sleep(10 * SECOND));
+        let read = || machine.spawn(async { runtime::spawn_blocking("read", || ()).await });
+        let stalled = read();
+        read().await.unwrap().unwrap();
+        assert_eq!(world.now().as_secs(), 0);
+        stalled.await.unwrap().unwrap();
+        assert_eq!(world.now().as_secs(), 10);
+    });
+}
+
+#[test]
 #[should_panic(expected = "tasks panicked on these machines")]
 fn panic_in_detached_task_fails_run() {
     simulator::test(async |world| {
