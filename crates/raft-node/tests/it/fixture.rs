@@ -20,8 +20,8 @@ use tokio_util::task::TaskTracker;
 
 use super::Host;
 
-const DATA_DIR: &str = "/data";
-const PEER_PORT: u16 = 2380;
+pub(crate) const DATA_DIR: &str = "/data";
+pub(crate) const PEER_PORT: u16 = 2380;
 
 /// The machine and ID of a node, which survive a restart.
 pub(crate) struct NodeSlot {
@@ -37,12 +37,21 @@ pub(crate) struct RunningNode {
 }
 
 /// Returns the path of a file in the data directory, on the disk of any machine.
-fn data_path(file: &str) -> PathBuf {
+pub(crate) fn data_path(file: &str) -> PathBuf {
     Path::new(DATA_DIR).join(file)
 }
 
 pub(crate) fn snapshot_path(group: GroupId) -> PathBuf {
     data_path(&format!("snapshots/{:016x}.snapshot", group.0))
+}
+
+/// Returns the default settings of a node.
+pub(crate) fn config() -> Config {
+    Config { cluster_id: 7, ..Config::new(DATA_DIR.into()) }
+}
+
+pub(crate) fn peer_url(machine: &Machine) -> String {
+    format!("http://{}", machine.address(PEER_PORT))
 }
 
 /// Starts `count` nodes on new machines. They know each other's addresses.
@@ -55,7 +64,7 @@ pub(crate) async fn start_nodes(
     let mut nodes = Vec::new();
     for position in 0..count {
         let machine = world.machine(&format!("node{position}"));
-        let running = open(&machine, configure).await;
+        let running = RunningNode::open(&machine, configure(config())).await;
         slots.push(NodeSlot { machine, node: running.groups().node() });
         nodes.push(running);
     }
@@ -68,7 +77,7 @@ pub(crate) async fn start_nodes(
 impl NodeSlot {
     /// Restarts the node.
     pub(crate) async fn open(&self, configure: fn(Config) -> Config) -> RunningNode {
-        open(&self.machine, configure).await
+        RunningNode::open(&self.machine, configure(config())).await
     }
 
     /// Returns the index of the snapshot on the disk.
@@ -80,17 +89,17 @@ impl NodeSlot {
     }
 }
 
-async fn open(machine: &Machine, configure: fn(Config) -> Config) -> RunningNode {
-    let start = async {
-        let socket = TcpListener::bind(machine.address(PEER_PORT)).await.unwrap();
-        let host = Host::open(configure(Config { cluster_id: 7, ..Config::new(DATA_DIR.into()) }));
-        let listener = serve(socket, host.groups.peer_service(), host.tasks.clone());
-        RunningNode { machine: machine.clone(), host, listener }
-    };
-    machine.run(start).await
-}
-
 impl RunningNode {
+    pub(crate) async fn open(machine: &Machine, config: Config) -> Self {
+        let start = async {
+            let socket = TcpListener::bind(machine.address(PEER_PORT)).await.unwrap();
+            let host = Host::open(config);
+            let listener = serve(socket, host.groups.peer_service(), host.tasks.clone());
+            Self { machine: machine.clone(), host, listener }
+        };
+        machine.run(start).await
+    }
+
     pub(crate) fn groups(&self) -> &Groups {
         &self.host.groups
     }
@@ -123,10 +132,7 @@ impl RunningNode {
 pub(crate) fn peer_urls<'a>(
     slots: impl IntoIterator<Item = &'a NodeSlot>,
 ) -> BTreeMap<NodeId, String> {
-    slots
-        .into_iter()
-        .map(|slot| (slot.node, format!("http://{}", slot.machine.address(PEER_PORT))))
-        .collect()
+    slots.into_iter().map(|slot| (slot.node, peer_url(&slot.machine))).collect()
 }
 
 /// Waits until `node` leads, so that stopping another member causes no election.

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use consensus::Index;
 use mutex::{Condvar, Mutex};
 use raft_node::{Encode, Entry, RestoreError, StateMachine};
+use simulator::Machine;
+use tokio_util::sync::CancellationToken;
 
 /// A command that makes `apply` panic.
 pub(crate) const FAULT: &str = "fault";
@@ -23,6 +25,37 @@ pub(crate) struct Journal {
     pub(crate) first: Option<Index>,
     /// Blocks snapshot encoding.
     pub(crate) gate: Option<Arc<Gate>>,
+    /// Replaces `gate` in the simulator, whose only thread must not block.
+    pub(crate) stall: Option<SnapshotStall>,
+}
+
+/// Delays the writing of snapshots on a simulated machine until it is released.
+#[derive(Clone)]
+pub(crate) struct SnapshotStall {
+    machine: Machine,
+    started: CancellationToken,
+    released: CancellationToken,
+}
+
+impl SnapshotStall {
+    pub(crate) fn on(machine: &Machine) -> Self {
+        let started = CancellationToken::new();
+        Self { machine: machine.clone(), started, released: CancellationToken::new() }
+    }
+
+    pub(crate) fn has_started(&self) -> bool {
+        self.started.is_cancelled()
+    }
+
+    pub(crate) fn release(&self) {
+        self.released.cancel();
+    }
+
+    /// The apply task starts the write directly after it has taken the snapshot.
+    fn start(&self) {
+        self.machine.stall_next_disk_operation(self.released.clone().cancelled_owned());
+        self.started.cancel();
+    }
 }
 
 /// Blocks threads until it is opened.
@@ -72,6 +105,9 @@ impl StateMachine for Journal {
     }
 
     fn snapshot(&self) -> Encode {
+        if let Some(stall) = &self.stall {
+            stall.start();
+        }
         let first = self.first.unwrap_or_default();
         let lines = self.lines.clone();
         let gate = self.gate.clone();

@@ -1,4 +1,5 @@
-//! Integration tests. Those that use `fixture` run in the simulator, and the others on the real file system.
+//! Integration tests. Those that use `fixture` or `journal_cluster` run in the simulator, and the others on the
+//! real file system.
 //! This file covers single-node durability, ordering and restart.
 
 #[cfg(test)]
@@ -11,6 +12,8 @@ mod compaction;
 mod fixture;
 #[cfg(test)]
 mod journal;
+#[cfg(test)]
+mod journal_cluster;
 #[cfg(test)]
 mod lag;
 #[cfg(test)]

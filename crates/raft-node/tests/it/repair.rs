@@ -5,22 +5,51 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use consensus::Membership;
+use consensus::NodeId;
 use futures_util::future::join_all;
-use raft_node::{Config, Group, ReadError};
+use raft_node::{Config, Group, InitialMembership, ReadError};
+use runtime::net::TcpListener;
 use storage::Scrub as _;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use super::backfill::{Expected, GROUP, PayloadIndex, frequent_snapshots, left_behind};
-use super::cluster::{LONG_ELECTION_MS, Node, NodeResources};
-use super::fixture::{make_leader, snapshot_path};
-use super::until;
+use super::fixture::{make_leader, serve, snapshot_path};
+use super::{Host, config, until};
+
+/// An election timeout that a starved thread does not reach.
+const ELECTION_MS: u64 = 4_000;
+
+/// A node with real threads, sockets and files.
+struct Node {
+    host: Host,
+    peer_url: String,
+    listener: CancellationToken,
+    dir: TempDir,
+}
+
+impl Node {
+    async fn open() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = Config { cluster_id: 7, election_ms: ELECTION_MS, ..config(&dir) };
+        config.wal.cache_bytes = 0;
+        let host = Host::open(config);
+        let socket = TcpListener::bind(testkit::free_address()).await.unwrap();
+        let peer_url = format!("http://{}", socket.local_addr().unwrap());
+        let listener = serve(socket, host.groups.peer_service(), host.tasks.clone());
+        Self { host, peer_url, listener, dir }
+    }
+
+    async fn stop(self) {
+        self.listener.cancel();
+        self.host.close().await;
+    }
+}
 
 /// Three members that read 10 entries from their disks, and repair them.
 struct Filled {
     nodes: Vec<Node>,
-    dirs: Vec<TempDir>,
     groups: Vec<Group<PayloadIndex>>,
     expected: Expected,
     repairs: JoinSet<()>,
@@ -28,26 +57,17 @@ struct Filled {
 
 impl Filled {
     async fn start() -> Self {
-        let mut nodes = Vec::new();
-        let mut dirs = Vec::new();
-        let mut members = Vec::new();
-        for _ in 0..3 {
-            let resources = NodeResources::new().await;
-            let info = resources.info();
-            let mut config = Config { election_ms: LONG_ELECTION_MS, ..resources.config() };
-            config.wal.cache_bytes = 0;
-            let (node, dir) = Node::open(resources, config).await;
-            members.push((node.node(), info.encode()));
-            nodes.push(node);
-            dirs.push(dir);
-        }
+        let nodes = join_all((0..3).map(|_| Node::open())).await;
+        let ids: Vec<NodeId> = nodes.iter().map(|node| node.host.groups.node()).collect();
         let mut groups = Vec::new();
         for node in &nodes {
-            let initial = Membership::of(members.clone()).into();
+            let urls = nodes.iter().map(|peer| (peer.host.groups.node(), peer.peer_url.clone()));
+            node.host.groups.set_peer_urls(urls.collect()).await;
+            let initial = InitialMembership::Founders { of: ids.clone(), first: ids[0] };
             let started = node.host.groups.start_with(GROUP, PayloadIndex::default(), initial);
             groups.push(started.await.unwrap());
         }
-        make_leader(&groups, nodes[0].node()).await;
+        make_leader(&groups, ids[0]).await;
         let mut expected = Expected::default();
         for _ in 0..10 {
             expected.put(&groups[0], 5000).await;
@@ -56,7 +76,7 @@ impl Filled {
             expected.check(group).await;
         }
         let repairs = nodes.iter().map(|node| node.host.groups.clone().repair()).collect();
-        Self { nodes, dirs, groups, expected, repairs }
+        Self { nodes, groups, expected, repairs }
     }
 
     async fn end(mut self) {
@@ -78,8 +98,8 @@ fn corrupt_entry(dir: &TempDir, number: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_succeed_when_every_member_has_another_corrupt_entry() {
     let mut cluster = Filled::start().await;
-    for (at, dir) in cluster.dirs.iter().enumerate() {
-        corrupt_entry(dir, at);
+    for (at, node) in cluster.nodes.iter().enumerate() {
+        corrupt_entry(&node.dir, at);
     }
     for (node, group) in cluster.nodes.iter().zip(&cluster.groups) {
         cluster.expected.check(group).await;
@@ -94,8 +114,8 @@ async fn reads_succeed_when_every_member_has_another_corrupt_entry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn entry_without_intact_copy_stops_only_idle_member_that_reads_it() {
     let mut cluster = Filled::start().await;
-    for dir in &cluster.dirs {
-        corrupt_entry(dir, 4);
+    for node in &cluster.nodes {
+        corrupt_entry(&node.dir, 4);
     }
     let read = cluster.groups[2].read(consensus::Index(1), usize::MAX).await;
     assert!(matches!(read, Err(ReadError::Corrupt { .. })));
