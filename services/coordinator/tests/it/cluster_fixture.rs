@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chassis::StartError;
 use chassis::progress::Progress;
 use chassis::testing::{Options, Running, start_with};
 use coordinator::Config;
@@ -13,6 +14,9 @@ use serde_json::Value;
 use simulator::{Machine, World};
 use tempfile::TempDir;
 use testkit::{eventually, free_port};
+
+/// The election timeout of a node in real time. A starved thread does not reach it.
+const REAL_ELECTION_MS: u64 = 4_000;
 
 pub(crate) struct Node {
     pub(crate) config: Config,
@@ -34,7 +38,7 @@ impl Node {
         config.base.data_dir = dir.path().to_owned();
         config.base.listen.set_port(free_port());
         config.base.peer_listen.set_port(free_port());
-        config.cluster.members.heartbeat_ms = 50;
+        config.cluster.members.election_ms = REAL_ELECTION_MS;
         Self::on(Host::Real { _data_dir: dir }, name, config)
     }
 
@@ -68,8 +72,13 @@ impl Node {
     }
 
     pub(crate) async fn start(&mut self) {
+        self.try_start().await.unwrap();
+    }
+
+    pub(crate) async fn try_start(&mut self) -> Result<(), StartError> {
         let start = start_with(self.config.clone(), self.options.clone(), coordinator::start);
-        self.running = Some(self.run(Box::pin(start)).await.unwrap());
+        self.running = Some(self.run(Box::pin(start)).await?);
+        Ok(())
     }
 
     /// Stops the node gracefully, as SIGTERM does.
@@ -82,6 +91,17 @@ impl Node {
     pub(crate) async fn abort(&mut self) {
         let running = self.running.take().unwrap();
         self.run(Box::pin(running.abort())).await;
+    }
+
+    /// Kills a simulated node, as SIGKILL does.
+    pub(crate) fn kill(&mut self) {
+        self.machine().kill();
+        self.running = None;
+    }
+
+    /// Waits for a fatal error of the running node, and returns it.
+    pub(crate) async fn failed(&mut self) -> String {
+        self.running.as_mut().unwrap().failed().await
     }
 
     pub(crate) fn progress(&self) -> &Progress {
@@ -148,6 +168,16 @@ pub(crate) async fn bootstrap(mut nodes: [Node; 3]) -> [Node; 3] {
 /// Bootstraps a simulated cluster of the nodes `a`, `b` and `c`.
 pub(crate) async fn three_nodes(world: &World) -> [Node; 3] {
     Box::pin(bootstrap(["a", "b", "c"].map(|name| Node::simulated(world, name)))).await
+}
+
+/// Waits until the response to `GET url` contains `text`. The node may not be listening yet.
+pub(crate) async fn until_response_contains(url: &str, text: &str) {
+    let client = Client::new();
+    eventually(&format!("the response contains {text:?}"), async || {
+        let Ok(response) = simulator::http::execute(client.get(url)).await else { return false };
+        response.text().await.is_ok_and(|body| body.contains(text))
+    })
+    .await;
 }
 
 /// Sends a request and returns its response, whose body must end within 30 s.

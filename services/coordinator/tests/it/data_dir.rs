@@ -1,15 +1,14 @@
-//! Data directories that are incomplete, outdated, or another node's.
+//! Data directories that are incomplete, outdated, or another node's, as a single node detects them.
 
 use std::path::Path;
-use std::time::Duration;
 
 use chassis::clock::Clock;
 use chassis::testing::{Running, start_where_configured, try_start};
 use coordinator::Config;
-use futures_util::future::join_all;
-use serde_json::{Value, json};
 use tempfile::TempDir;
-use testkit::{VirtualTime, copy_dir, eventually, free_address};
+use testkit::{copy_dir, eventually, free_address};
+
+use crate::cluster_fixture::until_response_contains;
 
 const RECORDS: [&str; 2] = ["manifest.json", "membership.json"];
 
@@ -76,37 +75,11 @@ impl Node {
         self.put("key").await;
     }
 
-    /// Returns the report that this node gives to the peer with the ID `node`.
-    async fn history(&self, node: &Value) -> Value {
-        let url = format!("http://{}/peer/v1/history", self.config.base.peer_listen);
-        let query = json!({ "node": node, "is_rolled_back": false });
-        reqwest::Client::new().post(url).json(&query).send().await.unwrap().json().await.unwrap()
-    }
-
-    async fn is_leader(&self) -> bool {
-        let metrics = reqwest::get(format!("http://{}/metrics", self.config.base.listen));
-        metrics.await.unwrap().text().await.unwrap().contains("\nraft_groups_led 1")
-    }
-
     async fn until_has_key(&self, key: &str) {
-        until_response_contains(
-            &self.config,
-            &format!("/v1/kv/{key}?consistency=serializable"),
-            "stored",
-        )
-        .await;
+        let url =
+            format!("http://{}/v1/kv/{key}?consistency=serializable", self.config.base.listen);
+        until_response_contains(&url, "stored").await;
     }
-}
-
-/// Waits until the node's response to `path` contains `text`.
-async fn until_response_contains(config: &Config, path: &str, text: &str) {
-    eventually("the response has the expected text", async || {
-        match reqwest::get(format!("http://{}{path}", config.base.listen)).await {
-            Ok(response) => response.text().await.is_ok_and(|body| body.contains(text)),
-            Err(_) => false,
-        }
-    })
-    .await;
 }
 
 /// Starts a node on free ports and checks the error that it fails with. If the node has opened its
@@ -114,21 +87,6 @@ async fn until_response_contains(config: &Config, path: &str, text: &str) {
 async fn assert_start_fails(config: Config, reason: &str) {
     let error = try_start(config, Clock::system(), coordinator::start).await.err().unwrap();
     assert!(error.to_string().contains(reason), "expected {reason:?} in: {error}");
-}
-
-async fn cluster(root: &TempDir) -> [Node; 3] {
-    let mut nodes = ["n1", "n2", "n3"].map(|name| Node::new(root, name));
-    let peer = |node: &Node| {
-        (node.config.base.node.clone(), format!("http://{}", node.config.base.peer_listen))
-    };
-    let peers: Vec<_> = nodes.iter().map(peer).collect();
-    for node in &mut nodes {
-        node.config.cluster.members.initial_peers.extend(peers.clone());
-    }
-    join_all(nodes.iter_mut().map(Node::start)).await;
-    nodes[0].put("first").await;
-    join_all(nodes.iter().map(|node| node.until_has_key("first"))).await;
-    nodes
 }
 
 fn remove(dir: &Path, part: &str) {
@@ -208,119 +166,4 @@ async fn contradicting_configuration_is_rejected_and_own_configuration_still_sta
     node.start().await;
     node.until_has_key("key").await;
     assert!(RECORDS.iter().all(|record| node.dir().join(record).exists()));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn older_copy_elects_no_leader_that_lacks_acknowledged_write() {
-    let root = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(&root).await;
-    let leader = eventually("a node leads", async || {
-        join_all(nodes.iter().map(Node::is_leader)).await.iter().position(|is_leader| *is_leader)
-    })
-    .await;
-    nodes.rotate_left(leader);
-    let [mut first, mut second, mut third] = nodes;
-    second.stop().await;
-    let older = second.copy("older");
-    second.start().await;
-    // The first change may only be that of the restart.
-    let id = second.history(&json!(1)).await["node"].take();
-    for _ in 0..2 {
-        let previous = third.history(&id).await["watermark"].take();
-        eventually("one follower sees the other advance", async || {
-            second.put("key").await;
-            third.history(&id).await["watermark"] != previous
-        })
-        .await;
-    }
-    // Only the first two nodes get this write.
-    third.stop().await;
-    first.put("acknowledged").await;
-    first.stop().await;
-    second.stop().await;
-
-    third.start().await;
-    second.config = older.clone();
-    let revive = async {
-        let awaited = format!("members [{}]", first.config.base.node);
-        until_response_contains(&older, "/readyz?verbose", &awaited).await;
-        first.start().await;
-    };
-    tokio::join!(second.start(), revive);
-    join_all([&first, &second, &third].map(|node| node.until_has_key("acknowledged"))).await;
-    first.stop().await;
-    second.put("last").await;
-}
-
-#[tokio::test]
-async fn copied_foreign_or_wiped_directory_stops_only_that_node() {
-    // A stall must not cost the cluster its leader just before a starting node queries it.
-    VirtualTime::enable();
-    let root = tempfile::tempdir().unwrap();
-    let other_root = tempfile::tempdir().unwrap();
-    let ([first, _second, mut third], mut other) =
-        tokio::join!(cluster(&root), cluster(&other_root));
-    join_all(other.iter_mut().map(Node::stop)).await;
-    third.stop().await;
-    let copy = third.copy("copy");
-    third.start().await;
-    assert_start_fails(copy, "is a copy of the directory of member n3").await;
-
-    third.stop().await;
-    let mut foreign = third.config.clone();
-    foreign.base.data_dir = other[2].dir().to_owned();
-    // The cluster counts as running once it has a leader.
-    first.put("second").await;
-    eventually("the node has a leader", async || {
-        first.history(&json!(1)).await.to_string().contains(r#""has_leader":true"#)
-    })
-    .await;
-    assert_start_fails(foreign, "does not belong to the running cluster").await;
-
-    third.config.base.data_dir.set_file_name("wiped");
-    third.config.cluster.members.initial_peers.clear();
-    third.start().await;
-    let failed = third.running.as_mut().unwrap().failed();
-    let reason = tokio::time::timeout(Duration::from_secs(60), failed).await.unwrap();
-    assert!(reason.contains("does not belong to the running cluster"), "{reason}");
-    first.put("last").await;
-}
-
-/// The peers publish their membership periodically, so a prompt replacement meets an outdated one.
-#[tokio::test(flavor = "multi_thread")]
-async fn replacement_under_same_name_starts_while_peers_still_list_its_predecessor() {
-    let root = tempfile::tempdir().unwrap();
-    let [first, _second, mut third] = cluster(&root).await;
-    let client = reqwest::Client::new();
-    let members = format!("http://{}/v1/cluster/members", first.config.base.listen);
-    let peer_url = format!("http://{}", third.config.base.peer_listen);
-    let member = serde_json::json!({ "name": "n3", "peer_url": peer_url });
-    let history = format!("http://{}/peer/v1/history", first.config.base.peer_listen);
-    let succeeds = async |request: reqwest::RequestBuilder| {
-        request.send().await.is_ok_and(|response| response.status().is_success())
-    };
-    third.config.cluster.members.initial_state = raft_node::InitialState::Existing;
-    for round in 0..3 {
-        eventually("the node has a leader", async || {
-            let query = client.post(&history).body(r#"{"node":1,"is_rolled_back":false}"#);
-            let report = query.send().await.unwrap().text().await.unwrap();
-            report.contains(r#""has_leader":true"#)
-                && report.contains(r#""name":"n3""#)
-                && !report.contains(r#""is_awaited":true"#)
-        })
-        .await;
-        third.stop().await;
-        first.put("second").await;
-        eventually("n3 is removed", async || {
-            succeeds(client.delete(format!("{members}/n3"))).await
-        })
-        .await;
-        eventually("n3 is added again", async || {
-            succeeds(client.post(&members).json(&member)).await
-        })
-        .await;
-        third.config.base.data_dir.set_file_name(format!("replacement-{round}"));
-        third.start().await;
-        third.until_has_key("second").await;
-    }
 }

@@ -1,4 +1,4 @@
-//! `--force-new-cluster` and changed peer addresses, with real processes.
+//! `--force-new-cluster`, with real processes, because the tests check their exit codes and logs.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -167,36 +167,4 @@ async fn flag_is_rejected_while_majority_is_reachable() {
     nodes[0].start(&peers, &[]);
     nodes[0].call(Method::PUT, "/v1/kv/b", "2").await;
     assert_eq!(nodes[0].members().await, peers);
-}
-
-#[tokio::test]
-async fn members_at_new_addresses_name_mismatch_and_update_membership() {
-    for size in [1, 3] {
-        let (mut nodes, _) = cluster(size).await;
-        let old = nodes[0].peer_url();
-        for node in &mut nodes {
-            node.kill();
-            node.peer_port = free_port();
-        }
-        let peers = peers_of(&nodes);
-        nodes[0].start(&peers, &[]);
-        if size > 1 {
-            let expected = format!("stored as {old} but configured as {}", nodes[0].peer_url());
-            eventually("/readyz reports the changed address", async || {
-                let ready = nodes[0].try_call(Method::GET, "/readyz?verbose", "").await;
-                ready.is_some_and(|(_, text)| text.contains(&expected))
-            })
-            .await;
-        }
-        for node in &mut nodes[1..] {
-            node.start(&peers, &[]);
-        }
-        for node in &nodes {
-            assert_eq!(node.call(Method::GET, "/v1/kv/a", "").await, "1");
-            eventually("the member list has the new addresses", async || {
-                node.members().await == peers
-            })
-            .await;
-        }
-    }
 }
