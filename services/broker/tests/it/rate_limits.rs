@@ -2,12 +2,14 @@
 
 use broker::Config;
 use chassis::clock::Clock;
-use chassis::testing::{self, Options, Running, token_entry};
+use chassis::testing::{Options, Running, token_entry};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::cluster_node::start_broker;
 
 const FETCH: i16 = 1;
 const LIST_GROUPS: i16 = 16;
@@ -31,7 +33,7 @@ async fn start(limit: &str) -> (Running<Config>, TempDir) {
     options.clock = Clock::manual(Clock::system().unix_ms());
     let settings = json!({ "kafka": { "listen": ["127.0.0.1:0"] } });
     options.extensions = options.extensions.with_service(&settings);
-    let broker = Box::pin(testing::start_with(config, options, broker::start)).await.unwrap();
+    let broker = start_broker(config, options).await.unwrap();
     (broker, dir)
 }
 

@@ -13,8 +13,11 @@ use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::cluster_node::start_broker;
 use crate::poll::eventually;
 use crate::requests::SendRequest as _;
+pub(crate) use crate::requests::read;
+use crate::simulated_disk::copy_data_dir;
 
 pub(crate) struct Broker {
     running: Running<Config>,
@@ -45,11 +48,15 @@ impl Broker {
         let mut options = Options::of::<Config>();
         options.clock = Clock::manual(Clock::system().unix_ms());
         options.extensions = options.extensions.with_service(settings);
-        let running = Box::pin(chassis::testing::start_with(config, options, broker::start)).await;
+        let running = start_broker(config, options).await;
         Self { running: running.unwrap(), dir, client: Client::new() }
     }
 
+    /// Starts a broker on the files in `dir`, or in a simulation on a copy of them.
     pub(crate) async fn start_in(dir: TempDir, config: Config) -> Self {
+        if runtime::simulation::is_active() {
+            copy_data_dir(dir.path(), &*storage::internal::file_system(), dir.path());
+        }
         Self::start_on(dir, config, Clock::system()).await
     }
 
@@ -57,7 +64,9 @@ impl Broker {
         config.base.data_dir = dir.path().to_owned();
         config.broker.max_message_bytes = 100_000;
         config.broker.max_batch_messages = 1_000;
-        let running = Box::pin(chassis::testing::try_start(config, clock, broker::start)).await;
+        let mut options = Options::of::<Config>();
+        options.clock = clock;
+        let running = start_broker(config, options).await;
         Self { running: running.unwrap(), dir, client: Client::new() }
     }
 
@@ -85,7 +94,7 @@ impl Broker {
         config.base.data_dir = dir.path().to_owned();
         let mut options = Options::of::<Config>();
         options.extensions = options.extensions.with_service(settings);
-        let running = Box::pin(chassis::testing::start_with(config, options, broker::start)).await;
+        let running = start_broker(config, options).await;
         Self { running: running.unwrap(), dir, client }
     }
 
@@ -188,15 +197,6 @@ impl Broker {
         let results = settled["results"].as_array().unwrap().iter();
         results.map(|result| result["result"].as_str().unwrap().to_owned()).collect()
     }
-}
-
-/// Asserts that the response is a success, and returns its JSON body (null if empty).
-pub(crate) async fn read(response: Response) -> Value {
-    let status = response.status();
-    let url = response.url().to_string();
-    let text = response.text().await.unwrap();
-    assert!(status.is_success(), "{url}: {status} {text}");
-    if text.is_empty() { Value::Null } else { serde_json::from_str(&text).unwrap() }
 }
 
 /// Asserts that the response is a problem document with this status, and returns the document.

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use broker::Config;
+use chassis::testing::Options;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+
+use crate::cluster_node::start_broker;
 
 #[tokio::test]
 async fn returned_urls_use_scheme_of_listener() {
@@ -20,7 +23,7 @@ async fn returned_urls_use_scheme_of_listener() {
     config.base.data_dir = dir.path().join("data");
     config.base.tls.certificate_file = certificate.to_str().unwrap().to_owned();
     config.base.tls.key_file = key.to_str().unwrap().to_owned();
-    let broker = chassis::testing::start(config, broker::start).await;
+    let broker = start_broker(config, Options::of::<Config>()).await.unwrap();
 
     let mut roots = RootCertStore::empty();
     roots.add(generated.cert.der().clone()).unwrap();

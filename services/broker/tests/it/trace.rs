@@ -1,11 +1,13 @@
 //! Spans of a publish and its delivery.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use broker::Config;
 use chassis::config::Correlation;
 use reqwest::Method;
 use serde_json::json;
+use simulator::World;
 use telemetry::testing::{RecordedSpan, Recorder, record};
 use telemetry::trace::{TraceContext, TraceId};
 use testkit::eventually;
@@ -24,6 +26,22 @@ pub(crate) fn trace_of(response: &reqwest::Response) -> TraceId {
 pub(crate) fn span_named<'a>(spans: &'a [RecordedSpan], name: &str) -> &'a RecordedSpan {
     let found = spans.iter().find(|span| span.name == name);
     found.unwrap_or_else(|| panic!("no `{name}` among {spans:?}"))
+}
+
+/// Like [`simulator::test`], but records the spans of the nodes instead of printing their log.
+pub(crate) fn simulate_traced(body: impl AsyncFn(World, Recorder) + Sync) {
+    static RUN_COUNT: AtomicU64 = AtomicU64::new(0);
+    let recorder = record();
+    let subscriber = tracing::dispatcher::get_default(Clone::clone);
+    for seed in sim::seeds(1) {
+        // The tests of a process share the recorder, and equal seeds would give them equal trace IDs.
+        let seed = seed ^ (RUN_COUNT.fetch_add(1, Ordering::Relaxed) << 32);
+        println!("QUARTET_SIM_SEED={seed}");
+        simulator::run(seed, async |world| {
+            let _default = tracing::dispatcher::set_default(&subscriber);
+            body(world, recorder.clone()).await;
+        });
+    }
 }
 
 /// Waits until the spans of a trace match. A span on another thread may end after the response.
@@ -203,91 +221,96 @@ async fn parent_correlation_adds_webhook_to_publish_trace() {
     assert_eq!((&*process.name, process.context.trace_id), ("process t", publish));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn forwarded_request_stays_in_same_trace() {
-    let recorder = record();
-    let cluster = Cluster::start_real().await;
-    cluster.put(0, "/v1/queues/q", json!({ "replicas": 1 })).await;
-    // A broker that does not know the queue or its leader yet would make further calls.
-    for node in 0..3 {
-        cluster.until(node, "/v1/queues/q", |queue| queue["stats"]["messages"] == 0).await;
-    }
-    let mut hops = 0;
-    for node in 0..3 {
-        let sent = cluster.send(node, "/v1/queues/q/messages", "x").await;
-        assert_eq!(sent.status(), 201);
-        let is_local = sent.headers()["x-quartet-node"] == cluster.nodes[node].name;
-        // One server span, plus a client span and a second server span if the request is forwarded.
-        let expected = if is_local { (1, 0) } else { (2, 1) };
-        let spans = until_spans(&recorder, trace_of(&sent), |spans| {
-            let kinds = |kind: &str| spans.iter().filter(|span| span.kind == kind).count();
-            (kinds("server"), kinds("client")) == expected
-        })
-        .await;
-        assert_eq!(span_named(&spans, "publish q").kind, "producer");
-        hops += usize::from(!is_local);
-    }
-    assert_eq!(hops, 2);
+#[test]
+fn forwarded_request_stays_in_same_trace() {
+    simulate_traced(async |world, recorder| {
+        let cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/queues/q", json!({ "replicas": 1 })).await;
+        // A broker that does not know the queue or its leader yet would make further calls.
+        for node in 0..3 {
+            cluster.until(node, "/v1/queues/q", |queue| queue["stats"]["messages"] == 0).await;
+        }
+        let mut hops = 0;
+        for node in 0..3 {
+            let sent = cluster.send(node, "/v1/queues/q/messages", "x").await;
+            assert_eq!(sent.status(), 201);
+            let is_local = sent.headers()["x-quartet-node"] == cluster.nodes[node].name;
+            // One server span, plus a client span and a second server span if the request is forwarded.
+            let expected = if is_local { (1, 0) } else { (2, 1) };
+            let spans = until_spans(&recorder, trace_of(&sent), |spans| {
+                let kinds = |kind: &str| spans.iter().filter(|span| span.kind == kind).count();
+                (kinds("server"), kinds("client")) == expected
+            })
+            .await;
+            assert_eq!(span_named(&spans, "publish q").kind, "producer");
+            hops += usize::from(!is_local);
+        }
+        assert_eq!(hops, 2);
 
-    // Two of the brokers have no replica, so the leader adds the link.
-    for node in 0..3 {
-        let received = cluster.post(node, "/v1/queues/q/receive", json!({ "max": 1 })).await;
-        let message = &received["messages"][0];
-        let created = message["attributes"]["traceparent"].as_str().unwrap().parse().unwrap();
-        let ack = cluster.request(node, Method::POST, "/v1/queues/q/ack");
-        let acked = ack.json(&json!({ "ack_ids": [message["ack_id"]] })).send().await.unwrap();
-        let is_linked = |spans: &[RecordedSpan]| spans.iter().any(|span| span.links == [created]);
-        until_spans(&recorder, trace_of(&acked), is_linked).await;
-    }
+        // Two of the brokers have no replica, so the leader adds the link.
+        for node in 0..3 {
+            let received = cluster.post(node, "/v1/queues/q/receive", json!({ "max": 1 })).await;
+            let message = &received["messages"][0];
+            let created = message["attributes"]["traceparent"].as_str().unwrap().parse().unwrap();
+            let ack = cluster.request(node, Method::POST, "/v1/queues/q/ack");
+            let acked =
+                ack.json(&json!({ "ack_ids": [message["ack_id"]] })).send_once().await.unwrap();
+            let is_linked =
+                |spans: &[RecordedSpan]| spans.iter().any(|span| span.links == [created]);
+            until_spans(&recorder, trace_of(&acked), is_linked).await;
+        }
 
-    cluster.put(0, "/v1/queues/replicated", json!({ "replicas": 3 })).await;
-    let sent = cluster.send(0, "/v1/queues/replicated/messages", "x").await;
-    let is_appended = |span: &RecordedSpan| span.name == "append" && !span.failed;
-    let spans =
-        until_spans(&recorder, trace_of(&sent), |spans| spans.iter().any(is_appended)).await;
-    let members = &spans.iter().find(|span| is_appended(span)).unwrap().attributes["quartet.replication.acknowledged"];
-    let is_member =
-        |node: &&crate::cluster_node::Node| members.split(',').any(|name| name == node.name);
-    assert!(cluster.nodes.iter().filter(is_member).count() >= 2, "{members}");
-    cluster.stop().await;
+        cluster.put(0, "/v1/queues/replicated", json!({ "replicas": 3 })).await;
+        let sent = cluster.send(0, "/v1/queues/replicated/messages", "x").await;
+        let is_appended = |span: &RecordedSpan| span.name == "append" && !span.failed;
+        let spans =
+            until_spans(&recorder, trace_of(&sent), |spans| spans.iter().any(is_appended)).await;
+        let members = &spans.iter().find(|span| is_appended(span)).unwrap().attributes["quartet.replication.acknowledged"];
+        let is_member =
+            |node: &&crate::cluster_node::Node| members.split(',').any(|name| name == node.name);
+        assert!(cluster.nodes.iter().filter(is_member).count() >= 2, "{members}");
+        cluster.stop().await;
+    });
 }
 
 /// Each broker leads some of the groups, follows others, and has no replica of the rest.
-#[tokio::test(flavor = "multi_thread")]
-async fn healthy_cluster_has_no_failed_span() {
-    const PULL: &str = "/v1/topics/t/subscriptions/s/pull";
-    let recorder = record();
-    let cluster = Cluster::start_real().await;
-    let call = async |node: usize, method: Method, path: &str, body: serde_json::Value| {
-        let request = cluster.request(node, method, path);
-        let request = if body.is_null() { request } else { request.json(&body) };
-        trace_of(&request.send_when_available().await.error_for_status().unwrap())
-    };
-    // The first requests to new groups wait for their elections.
-    let mut traces = vec![
-        call(0, Method::PUT, "/v1/topics/t", json!({ "partitions": 3, "replicas": 2 })).await,
-        call(1, Method::PUT, "/v1/topics/t/subscriptions/s", json!({})).await,
-        call(2, Method::PUT, "/v1/queues/q", json!({ "replicas": 2 })).await,
-    ];
-    // The shorter wait ends while the first poll of the partitions is in flight.
-    for (node, wait) in (0..3).flat_map(|node| [(node, 0.001), (node, 0.1)]) {
-        let body = json!({ "wait_seconds": wait });
-        let page = "/v1/topics/t/messages?wait_seconds";
-        traces.push(call(node, Method::POST, PULL, body.clone()).await);
-        traces.push(call(node, Method::POST, "/v1/queues/q/receive", body).await);
-        traces.push(call(node, Method::GET, &format!("{page}={wait}"), json!(null)).await);
-    }
-    for node in 0..3 {
-        traces.push(call(node, Method::POST, "/v1/topics/t/messages", json!(node)).await);
-        // The pull of a single message keeps the spans of its request only for a traced caller.
-        let caller = TraceContext { sampled: true, ..TraceContext::random() };
-        let pull = cluster.request(node, Method::POST, PULL).header("traceparent", caller.text());
-        let pulled = pull.json(&json!({ "wait_seconds": 20 })).send_when_available().await;
-        traces.push(trace_of(&pulled.error_for_status().unwrap()));
-    }
-    cluster.stop().await;
-    let spans: Vec<_> = traces.into_iter().flat_map(|trace| recorder.trace(trace)).collect();
-    assert!(spans.iter().any(|span| span.name == "quartet.broker.Peer/Take"));
-    let failed: Vec<_> = spans.iter().filter(|span| span.failed).collect();
-    assert!(failed.is_empty(), "{failed:#?}");
+#[test]
+fn healthy_cluster_has_no_failed_span() {
+    simulate_traced(async |world, recorder| {
+        const PULL: &str = "/v1/topics/t/subscriptions/s/pull";
+        let cluster = Cluster::start(&world).await;
+        let call = async |node: usize, method: Method, path: &str, body: serde_json::Value| {
+            let request = cluster.request(node, method, path);
+            let request = if body.is_null() { request } else { request.json(&body) };
+            trace_of(&request.send_when_available().await.error_for_status().unwrap())
+        };
+        // The first requests to new groups wait for their elections.
+        let mut traces = vec![
+            call(0, Method::PUT, "/v1/topics/t", json!({ "partitions": 3, "replicas": 2 })).await,
+            call(1, Method::PUT, "/v1/topics/t/subscriptions/s", json!({})).await,
+            call(2, Method::PUT, "/v1/queues/q", json!({ "replicas": 2 })).await,
+        ];
+        // The shorter wait ends while the first poll of the partitions is in flight.
+        for (node, wait) in (0..3).flat_map(|node| [(node, 0.001), (node, 0.1)]) {
+            let body = json!({ "wait_seconds": wait });
+            let page = "/v1/topics/t/messages?wait_seconds";
+            traces.push(call(node, Method::POST, PULL, body.clone()).await);
+            traces.push(call(node, Method::POST, "/v1/queues/q/receive", body).await);
+            traces.push(call(node, Method::GET, &format!("{page}={wait}"), json!(null)).await);
+        }
+        for node in 0..3 {
+            traces.push(call(node, Method::POST, "/v1/topics/t/messages", json!(node)).await);
+            // The pull of a single message keeps the spans of its request only for a traced caller.
+            let caller = TraceContext { sampled: true, ..TraceContext::random() };
+            let pull =
+                cluster.request(node, Method::POST, PULL).header("traceparent", caller.text());
+            let pulled = pull.json(&json!({ "wait_seconds": 20 })).send_when_available().await;
+            traces.push(trace_of(&pulled.error_for_status().unwrap()));
+        }
+        cluster.stop().await;
+        let spans: Vec<_> = traces.into_iter().flat_map(|trace| recorder.trace(trace)).collect();
+        assert!(spans.iter().any(|span| span.name == "quartet.broker.Peer/Take"));
+        let failed: Vec<_> = spans.iter().filter(|span| span.failed).collect();
+        assert!(failed.is_empty(), "{failed:#?}");
+    });
 }

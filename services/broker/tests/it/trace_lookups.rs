@@ -14,8 +14,9 @@ use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
+use crate::requests::SendRequest as _;
 use crate::server::Broker;
-use crate::trace::{span_named, trace_of};
+use crate::trace::{simulate_traced, span_named, trace_of};
 
 /// Returns a lookup that completes only when the test sends its result.
 fn stalled_lookup() -> (oneshot::Sender<Vec<Hop>>, HopLookup) {
@@ -118,23 +119,24 @@ async fn sqs_visibility_change_is_extend_or_nack_below_delivery() {
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn settlement_on_another_broker_is_child_of_stored_hop() {
-    let recorder = record();
-    let cluster = Cluster::start_real().await;
-    cluster.put(0, "/v1/queues/q", json!({ "replicas": 3 })).await;
-    let sent = cluster.send(0, "/v1/queues/q/messages", "x").await;
-    let received = cluster.post(0, "/v1/queues/q/receive", json!({ "wait_seconds": 20 })).await;
-    let message = &received["messages"][0];
-    let stored: TraceContext =
-        message["attributes"]["traceparent"].as_str().unwrap().parse().unwrap();
-    // A follower finds the message only once it has applied it, so the test extends until then.
-    eventually("the settlement is in the message's trace", async || {
-        let extend = cluster.request(1, Method::POST, "/v1/queues/q/extend");
-        extend.json(&json!({ "ack_ids": [message["ack_id"]] })).send().await.unwrap();
-        let spans = recorder.trace(trace_of(&sent));
-        spans.iter().any(|span| span.name == "extend q" && span.parent == Some(stored.span_id))
-    })
-    .await;
-    cluster.stop().await;
+#[test]
+fn settlement_on_another_broker_is_child_of_stored_hop() {
+    simulate_traced(async |world, recorder| {
+        let cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/queues/q", json!({ "replicas": 3 })).await;
+        let sent = cluster.send(0, "/v1/queues/q/messages", "x").await;
+        let received = cluster.post(0, "/v1/queues/q/receive", json!({ "wait_seconds": 20 })).await;
+        let message = &received["messages"][0];
+        let stored: TraceContext =
+            message["attributes"]["traceparent"].as_str().unwrap().parse().unwrap();
+        // A follower finds the message only once it has applied it, so the test extends until then.
+        eventually("the settlement is in the message's trace", async || {
+            let extend = cluster.request(1, Method::POST, "/v1/queues/q/extend");
+            extend.json(&json!({ "ack_ids": [message["ack_id"]] })).send_once().await.unwrap();
+            let spans = recorder.trace(trace_of(&sent));
+            spans.iter().any(|span| span.name == "extend q" && span.parent == Some(stored.span_id))
+        })
+        .await;
+        cluster.stop().await;
+    });
 }

@@ -1,8 +1,9 @@
-//! Brokers in the test's process, each with its own data directory.
+//! A single broker in the test's process, with its own data directory.
 
 use std::net::SocketAddr;
 
 use broker::Config;
+use broker_testkit::cluster_node::start_broker;
 use chassis::clock::Clock;
 use chassis::testing::{Options, Running, token_entry};
 use reqwest::{Method, RequestBuilder, Response};
@@ -44,13 +45,7 @@ impl Broker {
         config.base.node = "broker-1".to_owned();
         config.base.listen = free_address();
         config.base.peer_listen = free_address();
-        let broker = Self::launch(config, free_address(), &setup).await;
-        broker.wait_until_ready().await;
-        broker
-    }
-
-    /// Starts a broker that serves the protocol at `address`, and does not wait until it is ready.
-    pub(crate) async fn launch(mut config: Config, address: SocketAddr, setup: &Setup) -> Self {
+        let address = free_address();
         let directory = tempfile::tempdir().unwrap();
         config.base.data_dir = directory.path().join("data");
         if !setup.tokens.is_empty() {
@@ -60,7 +55,7 @@ impl Broker {
             std::fs::write(&file, tokens).unwrap();
             config.auth.tokens_file = file.to_str().unwrap().to_owned();
         }
-        let mut settings = setup.settings.clone();
+        let mut settings = setup.settings;
         settings["amqp"]["listen"] = json!([address.to_string()]);
         // A busy machine can stall a broker.
         if settings["amqp"]["stall_timeout_seconds"].is_null() {
@@ -71,17 +66,17 @@ impl Broker {
         if let Some(bytes) = setup.max_buffered_bytes {
             options.extensions.limits.max_buffered_bytes = bytes;
         }
-        if let Some(clock) = &setup.clock {
-            options.clock = clock.clone();
+        if let Some(clock) = setup.clock {
+            options.clock = clock;
         }
         options.extensions = options.extensions.with_service(&settings);
-        let running = Box::pin(chassis::testing::start_with(config, options, broker::start)).await;
-        Self { running: running.unwrap(), address, _directory: directory }
-    }
-
-    pub(crate) async fn wait_until_ready(&self) {
-        eventually("the broker is ready", async || self.fetch("/readyz").await.error_for_status())
-            .await;
+        let running = start_broker(config, options).await.unwrap();
+        let broker = Self { running, address, _directory: directory };
+        eventually("the broker is ready", async || {
+            broker.fetch("/readyz").await.error_for_status()
+        })
+        .await;
+        broker
     }
 
     /// Connects as [`ADMIN`], and opens channel 1.
@@ -103,7 +98,7 @@ impl Broker {
     }
 
     async fn fetch(&self, path: &str) -> Response {
-        simulator::http::execute(self.request(Method::GET, path)).await.unwrap()
+        self.request(Method::GET, path).send().await.unwrap()
     }
 
     /// Returns the value of a series, or 0 if it does not exist.

@@ -1,40 +1,44 @@
 //! Clients on different brokers of a cluster.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use amqp::Properties;
 use amqp::method::*;
-use testkit::eventually;
+use broker_testkit::cluster_fixture::Cluster;
+use broker_testkit::cluster_node::Node;
+use serde_json::json;
+use simulator::World;
 
+use crate::brokers::ADMIN;
 use crate::client::*;
-use crate::cluster_fixture::{Member, start_cluster};
 
-/// Waits until the preferred leader of a queue leads it, and removes that broker from `brokers`.
-async fn take_leader(brokers: &mut Vec<Member>, queue: &str) -> Member {
-    let group_at = async |broker: &Member| {
-        let view = broker.get("/v1/cluster/groups").await;
-        view["groups"].as_array()?.iter().find(|group| group["queue"] == queue).cloned()
-    };
-    let leader = eventually("the queue has its preferred leader", async || {
-        let preferred = group_at(&brokers[0]).await?["preferred"].take();
-        let is_preferred = |broker: &Member| preferred == broker.name();
-        let leader = brokers.iter().position(is_preferred)?;
-        (group_at(&brokers[leader]).await?["leader"] == preferred).then_some(leader)
+fn listener_address(broker: &Node) -> SocketAddr {
+    broker.machine().address(5672)
+}
+
+async fn start_cluster(world: &World) -> Cluster {
+    Cluster::start_prepared(world, 3, |broker| {
+        broker.settings = Some(json!({ "amqp": { "listen": [listener_address(broker)] } }));
     })
-    .await;
-    brokers.remove(leader)
+    .await
+}
+
+async fn connect(broker: &Node) -> Client {
+    let handshake = Handshake { token: ADMIN, ..Handshake::default() };
+    Client::connect(listener_address(broker), handshake).await.unwrap()
 }
 
 #[test]
 fn confirmed_binding_applies_on_every_broker_and_exclusive_name_moves() {
     simulator::test(async |world| {
-        let brokers = start_cluster(&world).await;
-        let mut publisher = brokers[0].connect().await;
+        let brokers = start_cluster(&world).await.nodes;
+        let mut publisher = connect(&brokers[0]).await;
         publisher.call(ConfirmSelect::default()).await;
         publisher.declare(durable("audit")).await;
         publisher.call(binding("amq.fanout", "", "audit")).await;
         for round in 1..=6_u8 {
-            let mut subscriber = brokers[1 + usize::from(round % 2)].connect().await;
+            let mut subscriber = connect(&brokers[1 + usize::from(round % 2)]).await;
             subscriber.declare(exclusive("events")).await;
             subscriber.call(binding("amq.fanout", "", "events")).await;
             publisher.publish(route("amq.fanout", ""), &Properties::default(), &[round]).await;
@@ -50,11 +54,13 @@ fn leader_failure_keeps_order_confirms_and_consumers() {
     simulator::test(async |world| {
         const BEFORE: u64 = 100;
         const TOTAL: u64 = 300;
-        let mut brokers = start_cluster(&world).await;
-        brokers[0].connect().await.declare(durable("jobs")).await;
-        let leader = take_leader(&mut brokers, "jobs").await;
-        let mut publisher = brokers[0].connect().await;
-        let mut worker = brokers[1].connect().await;
+        let cluster = start_cluster(&world).await;
+        connect(&cluster.nodes[0]).await.declare(durable("jobs")).await;
+        let leader_index = cluster.leader_of(0, "jobs").await;
+        let mut brokers = cluster.nodes;
+        let mut leader = brokers.remove(leader_index);
+        let mut publisher = connect(&brokers[0]).await;
+        let mut worker = connect(&brokers[1]).await;
         publisher.call(ConfirmSelect::default()).await;
         worker.call(prefetch(10)).await;
         worker.call(consumer("jobs")).await;
@@ -83,7 +89,8 @@ fn leader_failure_keeps_order_confirms_and_consumers() {
 
         // The last broker has no quorum, so it stops reading from a publisher.
         let handshake = Handshake { accepts_blocked: true, ..Handshake::default() };
-        let mut publisher = Client::connect(brokers[0].address(), handshake).await.unwrap();
+        let mut publisher =
+            Client::connect(listener_address(&brokers[0]), handshake).await.unwrap();
         brokers.remove(1).kill().await;
         for _ in 0..8 {
             publisher.send_to("jobs", vec![0; 1 << 20]).await;
@@ -96,8 +103,8 @@ fn leader_failure_keeps_order_confirms_and_consumers() {
 fn direct_reply_crosses_brokers_and_reports_its_outcome() {
     simulator::test(async |world| {
         const REPLY_TO: &str = "amq.rabbitmq.reply-to";
-        let mut brokers = start_cluster(&world).await;
-        let mut server = brokers[0].connect().await;
+        let mut brokers = start_cluster(&world).await.nodes;
+        let mut server = connect(&brokers[0]).await;
         server.declare(durable("rpc")).await;
         server.call(consumer("rpc")).await;
         let mut request = Properties::default();
@@ -105,7 +112,7 @@ fn direct_reply_crosses_brokers_and_reports_its_outcome() {
         let mut clients = Vec::new();
         let mut addresses = Vec::new();
         for broker in &brokers[1..] {
-            let mut client = broker.connect().await;
+            let mut client = connect(broker).await;
             client.call(BasicConsume { no_ack: true, ..consumer(REPLY_TO) }).await;
             client.publish(route("", "rpc"), &request, b"ping").await;
             addresses.push(server.delivery().await.properties.reply_to.unwrap().to_string());
@@ -127,7 +134,7 @@ fn direct_reply_crosses_brokers_and_reports_its_outcome() {
         clients.remove(0).close().await;
         brokers.remove(2).kill().await;
         for address in &addresses {
-            assert_eq!(brokers[0].connect().await.error(passive(address)).await, 404);
+            assert_eq!(connect(&brokers[0]).await.error(passive(address)).await, 404);
         }
     });
 }

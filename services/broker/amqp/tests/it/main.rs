@@ -7,7 +7,6 @@ mod bad_input;
 mod brokers;
 mod client;
 mod cluster;
-mod cluster_fixture;
 mod connections;
 mod consume;
 mod dead_letters;

@@ -1,21 +1,19 @@
 //! Brokers in the test's process, each with its own data directory. A cluster is simulated.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use broker::Config;
+use broker_testkit::cluster_fixture::Cluster;
+use broker_testkit::cluster_node::{Node, start_broker};
 use chassis::testing::{Options, Running, token_entry};
-use futures_util::future::join_all;
 use kafka::protocol::apis::metadata::MetadataRequest;
 use serde_json::{Value, json};
-use simulator::{Machine, World};
+use simulator::World;
 use tempfile::TempDir;
 use testkit::{eventually, free_address};
 
 use crate::client::Client;
 
-const HTTP_PORT: u16 = 7000;
-const PEER_PORT: u16 = 7001;
 pub(crate) const KAFKA_PORT: u16 = 9092;
 
 /// A token with all roles. Each token is also its own name.
@@ -43,54 +41,45 @@ pub(crate) fn listening_on(address: SocketAddr) -> Value {
     json!({ "listen": [address.to_string()], "initial_rebalance_delay_ms": 0 })
 }
 
-/// Adds the machines of a cluster to a simulation.
-pub(crate) fn three_machines(world: &World) -> [Machine; 3] {
-    [1, 2, 3].map(|number| world.machine(&format!("broker-{number}")))
-}
-
-/// Starts a broker on each machine, with the `[kafka]` section of the same index.
+/// Starts three brokers, each with the `[kafka]` section that `section` returns for it.
 pub(crate) async fn start_cluster(
-    machines: &[Machine],
-    sections: &[Value],
+    world: &World,
     auth: Auth,
-) -> Vec<Member> {
-    let peer_url = |machine: &Machine| format!("http://{}", machine.address(PEER_PORT));
-    let peers: BTreeMap<_, _> =
-        machines.iter().map(|machine| (machine.name().to_owned(), peer_url(machine))).collect();
-    let starts = machines.iter().zip(sections).map(async |(machine, section)| {
-        let mut config = Config::default();
-        config.base.node = machine.name().to_owned();
-        config.base.listen = machine.address(HTTP_PORT);
-        config.base.peer_listen = machine.address(PEER_PORT);
-        config.cluster.members.initial_peers.clone_from(&peers);
-        let broker = machine.run(Broker::start(config, section, auth)).await;
-        Member { machine: machine.clone(), broker }
-    });
-    join_all(starts).await
+    section: fn(&Node) -> Value,
+) -> Cluster {
+    let tokens = (auth == Auth::Tokens).then(token_entries);
+    Cluster::start_prepared(world, 3, |node| {
+        node.settings = Some(json!({ "kafka": section(node) }));
+        // An immediate rebalance could undo the replicas and leaders that a test assigns.
+        node.configure =
+            |config| config.cluster.settle_seconds = Config::default().cluster.settle_seconds;
+        if let Some(tokens) = &tokens {
+            node.set_tokens(tokens);
+        }
+    })
+    .await
 }
 
 /// Starts three brokers with the default listener, and also returns its addresses.
-pub(crate) async fn start_default_cluster(world: &World) -> (Vec<Member>, [SocketAddr; 3]) {
-    let machines = three_machines(world);
-    let addresses = machines.each_ref().map(|machine| machine.address(KAFKA_PORT));
-    (start_cluster(&machines, &addresses.map(listening_on), Auth::Off).await, addresses)
+pub(crate) async fn start_default_cluster(world: &World) -> (Cluster, Vec<SocketAddr>) {
+    let cluster = start_cluster(world, Auth::Off, |node| listening_on(kafka_address(node))).await;
+    let addresses = cluster.nodes.iter().map(kafka_address).collect();
+    (cluster, addresses)
 }
 
-/// A broker of a simulated cluster.
-pub(crate) struct Member {
-    machine: Machine,
-    broker: Broker,
+/// Returns the address with Kafka's usual port on a broker of a cluster.
+pub(crate) fn kafka_address(node: &Node) -> SocketAddr {
+    node.machine().address(KAFKA_PORT)
 }
 
-impl Member {
-    pub(crate) async fn stop(self) {
-        self.machine.run(self.broker.stop()).await;
-    }
-
-    /// Stops the broker without waiting for its clients.
-    pub(crate) async fn abort(self) {
-        self.machine.run(self.broker.running.abort()).await;
-    }
+fn token_entries() -> String {
+    let entries = [
+        token_entry(ADMIN, "roles = ['admin']"),
+        scram_entry(WRITER, WRITER, "roles = ['write']\nprefixes = ['orders']"),
+        scram_entry(WRITER, ROTATED_WRITER, "roles = ['read']"),
+        token_entry(CONSUMER, "roles = ['consume']\nprefixes = ['orders', 'billing']"),
+    ];
+    entries.concat()
 }
 
 /// Returns the entry of a token with its SCRAM keys.
@@ -107,20 +96,14 @@ impl Broker {
         let directory = tempfile::tempdir().unwrap();
         config.base.data_dir = directory.path().join("data");
         if auth == Auth::Tokens {
-            let tokens = [
-                token_entry(ADMIN, "roles = ['admin']"),
-                scram_entry(WRITER, WRITER, "roles = ['write']\nprefixes = ['orders']"),
-                scram_entry(WRITER, ROTATED_WRITER, "roles = ['read']"),
-                token_entry(CONSUMER, "roles = ['consume']\nprefixes = ['orders', 'billing']"),
-            ];
             let file = directory.path().join("tokens.toml");
-            std::fs::write(&file, tokens.concat()).unwrap();
+            std::fs::write(&file, token_entries()).unwrap();
             config.auth.tokens_file = file.to_str().unwrap().to_owned();
         }
         let mut options = Options::of::<Config>();
         options.use_configured_addresses = true;
         options.extensions = options.extensions.with_service(&json!({ "kafka": section }));
-        let running = Box::pin(chassis::testing::start_with(config, options, broker::start)).await;
+        let running = start_broker(config, options).await;
         Self { running: running.unwrap(), _directory: directory }
     }
 

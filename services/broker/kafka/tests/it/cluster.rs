@@ -204,7 +204,7 @@ fn metadata_finds_leaders_of_many_partitions_without_local_replica() {
     simulator::test(async |world| {
         const TOPICS: [&str; 3] = ["first", "second", "third"];
         const PARTITIONS: i32 = 12;
-        let (brokers, addresses) = start_default_cluster(&world).await;
+        let (cluster, addresses) = start_default_cluster(&world).await;
         let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
         for name in TOPICS {
             let code = client.try_create(new_topic(name, PARTITIONS).replication_factor(1)).await;
@@ -231,16 +231,14 @@ fn metadata_finds_leaders_of_many_partitions_without_local_replica() {
                 }
             }
         }
-        for broker in brokers {
-            broker.stop().await;
-        }
+        cluster.stop().await;
     });
 }
 
 #[test]
 fn reassignment_chooses_leader_but_moves_no_replica() {
     simulator::test(async |world| {
-        let (brokers, addresses) = start_default_cluster(&world).await;
+        let (cluster, addresses) = start_default_cluster(&world).await;
         let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
         let mut replicas =
             client.create("orders", 1).await.topics[0].partitions[0].replica_nodes.clone();
@@ -279,8 +277,6 @@ fn reassignment_chooses_leader_but_moves_no_replica() {
             .partitions(vec![PartitionData::default()]);
         let quorum = client.call(DescribeQuorumRequest::default().topics(vec![metadata])).await;
         assert_eq!(quorum.topics[0].partitions[0].current_voters.len(), 3);
-        for broker in brokers {
-            broker.stop().await;
-        }
+        cluster.stop().await;
     });
 }

@@ -2,16 +2,16 @@
 
 use std::net::SocketAddr;
 
+use broker_testkit::cluster_node::Node;
 use kafka::ErrorCode;
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::metadata::MetadataResponse;
 use serde_json::{Value, json};
-use simulator::Machine;
 use testkit::eventually;
 
 use crate::brokers::{
-    Auth, CONSUMER, KAFKA_PORT, WRITER, connect_when_ready, listening_on, start_cluster,
-    three_machines,
+    Auth, CONSUMER, KAFKA_PORT, WRITER, connect_when_ready, kafka_address, listening_on,
+    start_cluster,
 };
 use crate::client::Client;
 use crate::groups::{GROUP, commit, committed, join_alone};
@@ -29,8 +29,8 @@ struct Listeners {
 }
 
 impl Listeners {
-    fn on(machine: &Machine) -> Self {
-        Self { internal: machine.address(KAFKA_PORT), host: machine.address(KAFKA_PORT + 1) }
+    fn on(node: &Node) -> Self {
+        Self { internal: kafka_address(node), host: node.machine().address(KAFKA_PORT + 1) }
     }
 
     fn section(&self, number: usize) -> Value {
@@ -61,11 +61,9 @@ async fn log_in_at_leader(metadata: &MetadataResponse, token: &str) -> Client {
 #[test]
 fn three_brokers_with_tokens_advertise_addresses_of_clients_listener() {
     simulator::test(async |world| {
-        let machines = three_machines(&world);
-        let nodes = machines.each_ref().map(Listeners::on);
-        let sections: Vec<_> =
-            (1..).zip(&nodes).map(|(number, node)| node.section(number)).collect();
-        let brokers = start_cluster(&machines, &sections, Auth::Tokens).await;
+        let section = |node: &Node| Listeners::on(node).section(node.number);
+        let cluster = start_cluster(&world, Auth::Tokens, section).await;
+        let nodes: Vec<_> = cluster.nodes.iter().map(Listeners::on).collect();
         let mut admin = connect_when_ready(nodes[0].host, Auth::Tokens, 3).await;
         let mut metadata = admin.create("orders", 1).await;
 
@@ -108,9 +106,7 @@ fn three_brokers_with_tokens_advertise_addresses_of_clients_listener() {
         let joined = join_alone(&mut member).await;
         assert_eq!(commit(&mut member, &joined, &[0], 1).await, [ResponseCode::NONE]);
         assert_eq!(committed(&mut member, None).await, [1]);
-        for broker in brokers {
-            broker.abort().await;
-        }
+        cluster.stop().await;
     });
 }
 
@@ -118,11 +114,12 @@ fn three_brokers_with_tokens_advertise_addresses_of_clients_listener() {
 #[test]
 fn only_broker_with_named_listener_forwards_to_other_leaders() {
     simulator::test(async |world| {
-        let machines = three_machines(&world);
-        let address = machines[1].address(KAFKA_PORT);
-        let named_only = json!({ "listeners": { "host": { "listen": [address.to_string()] } } });
-        let brokers =
-            start_cluster(&machines, &[json!({}), named_only, json!({})], Auth::Off).await;
+        let section = |node: &Node| match node.number {
+            2 => json!({ "listeners": { "host": { "listen": [kafka_address(node)] } } }),
+            _ => json!({}),
+        };
+        let cluster = start_cluster(&world, Auth::Off, section).await;
+        let address = kafka_address(&cluster.nodes[1]);
         let mut client = connect_when_ready(address, Auth::Off, 1).await;
         let metadata = client.create("orders", 3).await;
         assert_eq!(listed_addresses(&metadata), [address.to_string()]);
@@ -137,8 +134,6 @@ fn only_broker_with_named_listener_forwards_to_other_leaders() {
         }
         assert_eq!(client.find_coordinator(GROUP).await.port, i32::from(address.port()));
         join_alone(&mut client).await;
-        for broker in brokers {
-            broker.abort().await;
-        }
+        cluster.stop().await;
     });
 }

@@ -210,7 +210,7 @@ async fn broker_describes_only_itself() {
 #[test]
 fn two_replicas_become_three_and_assignment_selects_broker() {
     simulator::test(async |world| {
-        let (brokers, addresses) = start_default_cluster(&world).await;
+        let (cluster, addresses) = start_default_cluster(&world).await;
         let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
         let two =
             CreateTopicsRequest::default().topics(vec![new_topic("two", 1).replication_factor(2)]);
@@ -237,8 +237,6 @@ fn two_replicas_become_three_and_assignment_selects_broker() {
         let replicas: Vec<_> =
             partitions.into_iter().map(|partition| partition.replica_nodes).collect();
         assert_eq!(replicas, [[3], [2]]);
-        for broker in brokers {
-            broker.stop().await;
-        }
+        cluster.stop().await;
     });
 }

@@ -1,17 +1,48 @@
 //! Clients on different brokers of a cluster.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
+use broker_testkit::cluster_fixture::Cluster;
+use broker_testkit::cluster_node::Node;
+use broker_testkit::poll::eventually;
+use serde_json::json;
+use simulator::World;
+
+use crate::brokers::ADMIN;
 use crate::client::*;
-use crate::cluster_fixture::{Member, start_cluster};
+
+fn listener_address(broker: &Node) -> SocketAddr {
+    broker.machine().address(4222)
+}
+
+/// Starts three brokers, and waits until each has a link to the others.
+async fn start_cluster(world: &World) -> Vec<Node> {
+    let cluster = Cluster::start_prepared(world, 3, |broker| {
+        broker.settings = Some(json!({ "nats": { "listen": [listener_address(broker)] } }));
+    })
+    .await;
+    for broker in &cluster.nodes {
+        eventually("the broker is linked to the others", async || {
+            let info = Client::open(listener_address(broker)).await.info;
+            if connect_urls(&info).len() == 3 { Ok(()) } else { Err(info) }
+        })
+        .await;
+    }
+    cluster.nodes
+}
+
+async fn connect(broker: &Node) -> Client {
+    Client::connect(listener_address(broker), json!({ "auth_token": ADMIN })).await
+}
 
 #[test]
 fn flushed_subscription_answers_unflushed_request_on_another_broker() {
     simulator::test(async |world| {
         let brokers = start_cluster(&world).await;
-        let mut requester = brokers[0].connect().await;
+        let mut requester = connect(&brokers[0]).await;
         for round in 0..30 {
-            let mut responder = brokers[1 + round % 2].connect().await;
+            let mut responder = connect(&brokers[1 + round % 2]).await;
             responder.execute(format!("SUB service.{round} 1\r\n")).await;
             let request = format!("PUB service.{round} inbox.{round} 0\r\n\r\n");
             requester.send(format!("SUB inbox.{round} 1\r\nUNSUB 1 1\r\n{request}")).await;
@@ -29,10 +60,10 @@ fn draining_member_of_queue_group_loses_no_message() {
         const ROUNDS: usize = 20;
         const JOBS_PER_ROUND: usize = 200;
         let brokers = start_cluster(&world).await;
-        let mut publisher = brokers[0].connect().await;
-        let mut steady = brokers[1].connect().await;
+        let mut publisher = connect(&brokers[0]).await;
+        let mut steady = connect(&brokers[1]).await;
         steady.execute("SUB job workers 1\r\n").await;
-        let mut draining = brokers[2].connect().await;
+        let mut draining = connect(&brokers[2]).await;
         let mut drained_jobs = 0;
         for _ in 0..ROUNDS {
             drained_jobs += draining.exchange("SUB job workers 1\r\n").await.matches("MSG").count();
@@ -53,13 +84,13 @@ fn draining_member_of_queue_group_loses_no_message() {
 fn info_follows_brokers_that_accept_clients() {
     simulator::test(async |world| {
         let mut brokers = start_cluster(&world).await;
-        let mut staying = brokers[0].connect().await;
-        let all: BTreeSet<_> = brokers.iter().map(Member::address).collect();
+        let mut staying = connect(&brokers[0]).await;
+        let all: BTreeSet<_> = brokers.iter().map(listener_address).collect();
         assert_eq!(connect_urls(&staying.info), all);
 
-        let stopped = brokers.remove(2);
-        let mut leaving = stopped.connect().await;
-        let remaining: BTreeSet<_> = brokers.iter().map(Member::address).collect();
+        let mut stopped = brokers.remove(2);
+        let mut leaving = connect(&stopped).await;
+        let remaining: BTreeSet<_> = brokers.iter().map(listener_address).collect();
         let last_info = async move {
             assert_eq!(leaving.closed().await, "");
             leaving.info

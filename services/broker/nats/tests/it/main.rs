@@ -6,7 +6,6 @@ mod auth;
 mod brokers;
 mod client;
 mod cluster;
-mod cluster_fixture;
 mod connections;
 mod limits;
 mod messages;

@@ -18,9 +18,12 @@ use std::process::Command;
 use broker::Config;
 use reqwest::{Method, Response};
 use serde_json::Value;
+use simulator::World;
 use tempfile::TempDir;
 
+use crate::cluster_fixture::Cluster;
 use crate::server::{Broker, data};
+use crate::simulated_disk::copy_data_dir;
 
 const SNAPSHOT: &str = "/v1/snapshot";
 
@@ -51,6 +54,14 @@ fn restore(backup: &[u8]) -> TempDir {
 
 async fn start_restored(backup: &[u8]) -> Broker {
     Broker::start_in(restore(backup), Config::default()).await
+}
+
+/// Starts one simulated broker on a copy of a restored data directory. Others can join it.
+async fn start_cluster_of_one(world: &World, restored: &TempDir) -> Cluster {
+    Cluster::start_prepared(world, 1, |node| {
+        copy_data_dir(restored.path(), &node.machine().disk(), node.data_dir());
+    })
+    .await
 }
 
 /// The payloads in the response of a read or a peek.

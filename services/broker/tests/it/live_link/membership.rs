@@ -99,7 +99,7 @@ fn added_broker_is_linked_and_removed_broker_is_forgotten() {
     });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn peer_tls_link_keeps_order_and_sends_last_messages_of_stopping_broker() {
     let dir = tempfile::tempdir().unwrap();
     let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();

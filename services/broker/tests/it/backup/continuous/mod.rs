@@ -15,9 +15,9 @@ use broker::Config;
 use chassis::clock::Clock;
 use reqwest::{Method, RequestBuilder, Response};
 use tempfile::TempDir;
-use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
+use crate::poll::eventually;
 use crate::requests::SendRequest as _;
 use crate::server::Broker;
 
@@ -168,7 +168,8 @@ async fn separate_in_time() -> u64 {
 }
 
 async fn until_time(time_ms: u64) {
-    eventually("the clock has advanced", async || Clock::system().unix_ms() > time_ms).await;
+    let has_passed = async || Clock::system().unix_ms() > time_ms;
+    testkit::eventually("the clock has advanced", has_passed).await;
 }
 
 /// Runs `quartet-broker restore --archive-stream`. Both results hold its stderr.

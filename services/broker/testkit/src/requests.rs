@@ -1,11 +1,13 @@
 //! Sends HTTP requests to real and to simulated brokers.
 
 use reqwest::{RequestBuilder, Response, StatusCode};
+use serde_json::Value;
 
 use crate::poll::eventually;
 
 /// Replaces reqwest's `send`, which needs a real socket.
-pub(crate) trait SendRequest {
+#[expect(async_fn_in_trait, reason = "no caller is generic over the trait")]
+pub trait SendRequest {
     /// Sends the request without a retry. The error describes why no response arrived.
     async fn send_once(self) -> Result<Response, String>;
 
@@ -33,7 +35,7 @@ impl SendRequest for RequestBuilder {
 
 /// Sends a request that is safe to apply twice, and also retries after an unknown outcome (504).
 /// Asserts that it succeeds.
-pub(crate) async fn send_idempotent(request: RequestBuilder) -> Response {
+pub async fn send_idempotent(request: RequestBuilder) -> Response {
     let response = eventually("the outcome is known", async || {
         let response = request.try_clone().unwrap().send_when_available().await;
         (response.status() != StatusCode::GATEWAY_TIMEOUT).then_some(response)
@@ -41,4 +43,13 @@ pub(crate) async fn send_idempotent(request: RequestBuilder) -> Response {
     .await;
     assert!(response.status().is_success(), "{}", response.text().await.unwrap());
     response
+}
+
+/// Asserts that the response is a success, and returns its JSON body (null if empty).
+pub async fn read(response: Response) -> Value {
+    let status = response.status();
+    let url = response.url().to_string();
+    let text = response.text().await.unwrap();
+    assert!(status.is_success(), "{url}: {status} {text}");
+    if text.is_empty() { Value::Null } else { serde_json::from_str(&text).unwrap() }
 }

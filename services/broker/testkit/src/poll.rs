@@ -8,7 +8,7 @@ use testkit::Outcome;
 const SIMULATED_PAUSE: Duration = Duration::from_millis(90);
 
 /// Like [`testkit::eventually`], but checks less often in a simulation.
-pub(crate) async fn eventually<O: Outcome>(
+pub async fn eventually<O: Outcome>(
     condition: &str,
     mut check: impl AsyncFnMut() -> O,
 ) -> O::Value {

@@ -6,36 +6,47 @@ use std::path::Path;
 use std::time::Duration;
 
 use broker::{Config, InitialState};
-use chassis::clock::Clock;
 use chassis::config::PeerTls;
 use chassis::testing::{Options, Running};
 use chassis::{Context, StartError};
+use futures_util::future::LocalBoxFuture;
 use serde_json::Value;
 use simulator::{Link, Machine, World};
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 use testkit::{TIMEOUT, free_address};
 
-/// The election timeout on the real machine, where a busy thread or disk must cause no election.
-const REAL_ELECTION_MS: u64 = 4_000;
+/// Starts a broker in the current process. The tests of a single broker call it too, so that the startup
+/// code is compiled once.
+pub fn start_broker(
+    config: Config,
+    options: Options,
+) -> LocalBoxFuture<'static, Result<Running<Config>, StartError>> {
+    Box::pin(chassis::testing::start_with(config, options, broker::start))
+}
 
-pub(crate) struct Node {
-    pub(crate) name: String,
-    pub(crate) listen: SocketAddr,
-    pub(crate) peer_listen: SocketAddr,
+/// A broker that a test can stop and start again.
+pub struct Node {
+    /// The position in the cluster, from 1.
+    pub number: usize,
+    pub name: String,
+    pub listen: SocketAddr,
+    pub peer_listen: SocketAddr,
     pub(crate) peer_tls: Option<PeerTls>,
     pub(crate) peers: BTreeMap<String, String>,
     pub(crate) state: InitialState,
     /// Changes the settings with which the broker starts next.
-    pub(crate) configure: fn(&mut Config),
+    pub configure: fn(&mut Config),
     /// Settings that `Config` has no field for.
-    pub(crate) settings: Option<Value>,
+    pub settings: Option<Value>,
+    tokens_file: Option<NamedTempFile>,
     host: Host,
     running: Option<Running<Config>>,
 }
 
 enum Host {
     Simulated(Machine),
-    Real { dir: TempDir, clock: Clock },
+    /// The real machine, with the data directory.
+    Real(TempDir),
 }
 
 impl Node {
@@ -45,14 +56,15 @@ impl Node {
         Self::new(number, machine.address(7000), machine.address(7001), Host::Simulated(machine))
     }
 
-    /// Creates a stopped broker with real sockets, whose data is in `dir`.
-    pub(crate) fn real(number: usize, dir: TempDir) -> Self {
-        let host = Host::Real { dir, clock: Clock::shifted() };
+    /// Creates a stopped broker with real sockets and files.
+    pub(crate) fn real(number: usize) -> Self {
+        let host = Host::Real(tempfile::tempdir().unwrap());
         Self::new(number, free_address(), free_address(), host)
     }
 
     fn new(number: usize, listen: SocketAddr, peer_listen: SocketAddr, host: Host) -> Self {
         Self {
+            number,
             name: format!("b{number}"),
             listen,
             peer_listen,
@@ -61,47 +73,57 @@ impl Node {
             state: InitialState::New,
             configure: |_| (),
             settings: None,
+            tokens_file: None,
             host,
             running: None,
         }
     }
 
     /// Returns the simulated machine, on which a test injects faults.
-    pub(crate) fn machine(&self) -> &Machine {
+    pub fn machine(&self) -> &Machine {
         let Host::Simulated(machine) = &self.host else { panic!("{} is real", self.name) };
         machine
     }
 
-    pub(crate) fn data_dir(&self) -> &Path {
+    pub fn data_dir(&self) -> &Path {
         match &self.host {
             Host::Simulated(_) => Path::new("/data"),
-            Host::Real { dir, .. } => dir.path(),
+            Host::Real(dir) => dir.path(),
         }
     }
 
-    pub(crate) fn peer_url(&self) -> String {
+    pub fn peer_url(&self) -> String {
         let scheme = if self.peer_tls.is_some() { "https" } else { "http" };
         format!("{scheme}://{}", self.peer_listen)
     }
 
-    pub(crate) fn context(&self) -> &Context<Config> {
+    pub fn context(&self) -> &Context<Config> {
         &self.running.as_ref().unwrap().context
     }
 
-    pub(crate) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
     /// Sets the error of the broker's wall clock.
-    pub(crate) fn set_clock_offset(&self, offset_ms: i64) {
-        match &self.host {
-            Host::Simulated(machine) => machine.set_clock_offset(offset_ms),
-            Host::Real { clock, .. } => clock.shift(offset_ms),
-        }
+    pub fn set_clock_offset(&self, offset_ms: i64) {
+        self.machine().set_clock_offset(offset_ms);
+    }
+
+    /// Enables authentication from the next start on. `entries` is the text of a tokens file, which must
+    /// give the role `admin` to the token `admin`.
+    pub fn set_tokens(&mut self, entries: &str) {
+        let file = NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), entries).unwrap();
+        self.tokens_file = Some(file);
+    }
+
+    pub(crate) fn has_tokens(&self) -> bool {
+        self.tokens_file.is_some()
     }
 
     /// Flips one bit of `text` in the WAL on the simulated disk.
-    pub(crate) fn corrupt_wal(&self, text: &str) {
+    pub fn corrupt_wal(&self, text: &str) {
         let disk = self.machine().disk();
         for path in disk.files() {
             if path.extension().is_none_or(|extension| extension != "wal") {
@@ -116,7 +138,7 @@ impl Node {
         panic!("{text:?} is not in the log");
     }
 
-    pub(crate) fn config(&self) -> Config {
+    pub fn config(&self) -> Config {
         let mut config = Config::default();
         config.base.node.clone_from(&self.name);
         config.base.listen = self.listen;
@@ -126,8 +148,8 @@ impl Node {
         config.cluster.members.initial_peers.clone_from(&self.peers);
         config.cluster.members.initial_state = self.state;
         config.cluster.settle_seconds = 0;
-        if matches!(self.host, Host::Real { .. }) {
-            config.cluster.members.election_ms = REAL_ELECTION_MS;
+        if let Some(file) = &self.tokens_file {
+            config.auth.tokens_file = file.path().to_str().unwrap().to_owned();
         }
         (self.configure)(&mut config);
         config
@@ -136,33 +158,29 @@ impl Node {
     fn options(&self) -> Options {
         let mut options = Options::of::<Config>();
         options.use_configured_addresses = true;
-        if let Host::Real { clock, .. } = &self.host {
-            options.clock = clock.clone();
-        }
         if let Some(settings) = &self.settings {
             options.extensions = options.extensions.with_service(settings);
         }
         options
     }
 
-    pub(crate) async fn start(&mut self) {
+    pub async fn start(&mut self) {
         self.try_start().await.unwrap();
     }
 
-    pub(crate) async fn try_start(&mut self) -> Result<(), StartError> {
+    pub async fn try_start(&mut self) -> Result<(), StartError> {
         self.start_with(self.options()).await
     }
 
     /// Starts the broker with `force_new_cluster`.
-    pub(crate) async fn start_forced(&mut self) {
+    pub async fn start_forced(&mut self) {
         let mut options = self.options();
         options.extensions.force_new_cluster = true;
         self.start_with(options).await.unwrap();
     }
 
     async fn start_with(&mut self, options: Options) -> Result<(), StartError> {
-        let starting = chassis::testing::start_with(self.config(), options, broker::start);
-        let started = self.run(Box::pin(starting)).await;
+        let started = self.run(start_broker(self.config(), options)).await;
         if started.is_err() {
             self.exit().await;
         }
@@ -171,7 +189,7 @@ impl Node {
     }
 
     /// Waits until the broker stops by itself, and returns the reason.
-    pub(crate) async fn failure(&mut self) -> String {
+    pub async fn failure(&mut self) -> String {
         let mut running = self.running.take().unwrap();
         let reason = tokio::time::timeout(TIMEOUT, self.run(running.failed())).await;
         self.run(running.abort()).await;
@@ -180,19 +198,19 @@ impl Node {
     }
 
     /// Stops the broker gracefully.
-    pub(crate) async fn stop(&mut self) {
-        let running = self.running.take().unwrap();
-        self.run(running.stop()).await;
-        self.exit().await;
+    pub fn stop(&mut self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            let running = self.running.take().unwrap();
+            self.run(running.stop()).await;
+            self.exit().await;
+        })
     }
 
-    /// Kills a simulated broker as SIGKILL does. A real one closes its connections and stops without
-    /// draining.
-    pub(crate) async fn kill(&mut self) {
+    /// Kills a simulated broker as SIGKILL does.
+    pub async fn kill(&mut self) {
         let running = self.running.take().unwrap();
-        let Host::Simulated(machine) = &self.host else { return running.abort().await };
         // The destructors run in the killed process, where they have no effect.
-        let _remains = machine.run(async move { drop(running) });
+        let _remains = self.machine().run(async move { drop(running) });
         self.exit().await;
     }
 
@@ -200,7 +218,7 @@ impl Node {
     async fn run<T>(&self, work: impl Future<Output = T>) -> T {
         match &self.host {
             Host::Simulated(machine) => machine.run(work).await,
-            Host::Real { .. } => work.await,
+            Host::Real(_) => work.await,
         }
     }
 

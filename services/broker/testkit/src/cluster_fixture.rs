@@ -1,63 +1,66 @@
 //! A cluster of brokers in the test's process.
 //!
-//! A cluster is simulated, unless its test needs TLS, real files, another program or the span recorder.
+//! A cluster is simulated, unless its test needs TLS.
 
 use std::collections::BTreeMap;
 
 use broker::{Config, InitialState};
 use chassis::config::PeerTls;
+use futures_util::future::{LocalBoxFuture, join_all};
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use simulator::{Link, World};
-use tempfile::{TempDir, tempdir};
+use testkit::VirtualTime;
 
 use crate::cluster_node::Node;
 use crate::poll::eventually;
-use crate::requests::{SendRequest as _, send_idempotent};
-use crate::server::read;
+use crate::requests::{SendRequest as _, read, send_idempotent};
+
+/// The token of the fixture's own requests to brokers that have [tokens](Node::set_tokens).
+const ADMIN_TOKEN: &str = "admin";
 
 /// A running cluster. Methods address a broker by its index in `nodes`.
-pub(crate) struct Cluster {
-    pub(crate) nodes: Vec<Node>,
+pub struct Cluster {
+    pub nodes: Vec<Node>,
     world: Option<World>,
     client: Client,
 }
 
 impl Cluster {
     /// Starts three brokers and waits until each reports all of them as up.
-    pub(crate) async fn start(world: &World) -> Self {
+    pub async fn start(world: &World) -> Self {
         Self::start_sized(world, 3).await
     }
 
     /// Starts `count` brokers.
-    pub(crate) async fn start_sized(world: &World, count: usize) -> Self {
-        Self::start_simulated(world, count, |_| ()).await
+    pub async fn start_sized(world: &World, count: usize) -> Self {
+        Self::start_prepared(world, count, |_| ()).await
     }
 
     /// Starts three brokers with settings adjusted by `configure`.
-    pub(crate) async fn start_with(world: &World, configure: fn(&mut Config)) -> Self {
-        Self::start_simulated(world, 3, |node| node.configure = configure).await
+    pub async fn start_with(world: &World, configure: fn(&mut Config)) -> Self {
+        Self::start_prepared(world, 3, |node| node.configure = configure).await
     }
 
     /// Starts `count` brokers with settings that `Config` has no field for.
-    pub(crate) async fn start_with_settings(world: &World, count: usize, settings: &Value) -> Self {
-        Self::start_simulated(world, count, |node| node.settings = Some(settings.clone())).await
+    pub async fn start_with_settings(world: &World, count: usize, settings: &Value) -> Self {
+        Self::start_prepared(world, count, |node| node.settings = Some(settings.clone())).await
     }
 
-    async fn start_simulated(world: &World, count: usize, prepare: impl Fn(&mut Node)) -> Self {
+    /// Starts `count` brokers, after `prepare` has changed the settings or the disk of each.
+    pub async fn start_prepared(world: &World, count: usize, prepare: impl Fn(&mut Node)) -> Self {
         let mut nodes: Vec<_> = (1..=count).map(|number| Node::simulated(world, number)).collect();
         nodes.iter_mut().for_each(prepare);
         Self::start_of(nodes, Some(world.clone())).await
     }
 
-    /// Starts three brokers with real sockets and data directories.
-    pub(crate) async fn start_real() -> Self {
-        Self::start_of(three_real_nodes(), None).await
-    }
-
     /// Starts three real brokers with mutual TLS, and with settings that `Config` has no field for.
-    pub(crate) async fn start_with_peer_tls(peer_tls: &PeerTls, settings: &Value) -> Self {
-        let mut nodes = three_real_nodes();
+    ///
+    /// It enables [`VirtualTime`], so that a busy machine causes no timeout. The test therefore needs a
+    /// current-thread runtime.
+    pub async fn start_with_peer_tls(peer_tls: &PeerTls, settings: &Value) -> Self {
+        VirtualTime::enable();
+        let mut nodes: Vec<_> = (1..=3).map(Node::real).collect();
         for node in &mut nodes {
             node.settings = Some(settings.clone());
             node.peer_tls = Some(peer_tls.clone());
@@ -65,23 +68,25 @@ impl Cluster {
         Self::start_of(nodes, None).await
     }
 
-    /// Starts one real broker on an existing data directory. Others can join it.
-    pub(crate) async fn start_alone_in(dir: TempDir) -> Self {
-        Self::start_of(vec![Node::real(1, dir)], None).await
+    fn start_of(nodes: Vec<Node>, world: Option<World>) -> LocalBoxFuture<'static, Self> {
+        Box::pin(async move {
+            let mut cluster = Self { nodes, world, client: Client::new() };
+            cluster.share_peer_urls();
+            join_all(cluster.nodes.iter_mut().map(Node::start)).await;
+            let count = cluster.nodes.len();
+            for node in 0..count {
+                cluster.until(node, "/v1/cluster", |view| all_up(view, count)).await;
+                // This request fails until the broker has caught up with the catalog.
+                cluster.until(node, "/v1/cluster/groups", |_| true).await;
+                let readiness = cluster.admin_request(node, Method::GET, "/readyz/caught_up");
+                readiness.send_when_available().await;
+            }
+            cluster
+        })
     }
 
-    async fn start_of(nodes: Vec<Node>, world: Option<World>) -> Self {
-        let mut cluster = Self { nodes, world, client: Client::new() };
-        cluster.share_peer_urls();
-        futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
-        let count = cluster.nodes.len();
-        for node in 0..count {
-            cluster.until(node, "/v1/cluster", |view| all_up(view, count)).await;
-            // This request fails until the broker has caught up with the catalog.
-            cluster.until(node, "/v1/cluster/groups", |_| true).await;
-            cluster.request(node, Method::GET, "/readyz/caught_up").send_when_available().await;
-        }
-        cluster
+    fn world(&self) -> &World {
+        self.world.as_ref().expect("the cluster is simulated")
     }
 
     /// Gives each broker the peer URLs of all, and returns them by name.
@@ -95,7 +100,7 @@ impl Cluster {
     }
 
     /// Stops all brokers and restarts them at new peer addresses. Returns the new URLs by name.
-    pub(crate) async fn change_peer_addresses(&mut self) -> BTreeMap<String, String> {
+    pub async fn change_peer_addresses(&mut self) -> BTreeMap<String, String> {
         for node in &mut self.nodes {
             node.kill().await;
             node.peer_listen = node.machine().address(node.peer_listen.port() + 1);
@@ -108,17 +113,14 @@ impl Cluster {
     }
 
     /// Adds a new broker to the cluster and starts it.
-    pub(crate) async fn join(&mut self) {
+    pub async fn join(&mut self) {
         self.join_with(self.nodes[0].configure).await;
     }
 
     /// Like [`join`](Self::join), with settings adjusted by `configure`.
-    pub(crate) async fn join_with(&mut self, configure: fn(&mut Config)) {
+    pub async fn join_with(&mut self, configure: fn(&mut Config)) {
         let number = self.nodes.len() + 1;
-        let mut node = match &self.world {
-            Some(world) => Node::simulated(world, number),
-            None => Node::real(number, tempdir().unwrap()),
-        };
+        let mut node = Node::simulated(self.world(), number);
         let spec = json!({ "name": node.name, "peer_url": node.peer_url() });
         self.post(0, "/v1/cluster/members", spec).await;
         node.peers.clone_from(&self.nodes[0].peers);
@@ -132,8 +134,8 @@ impl Cluster {
 
     /// Changes the simulated links between all brokers. `up` leads from each broker to those with a
     /// higher index, and `down` leads back.
-    pub(crate) fn set_links(&self, up: Link, down: Link) {
-        let world = self.world.as_ref().unwrap();
+    pub fn set_links(&self, up: Link, down: Link) {
+        let world = self.world();
         for (index, lower) in self.nodes.iter().enumerate() {
             for higher in &self.nodes[index + 1..] {
                 world.set_link(lower.machine(), higher.machine(), up);
@@ -142,46 +144,53 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn stop(mut self) {
+    pub async fn stop(mut self) {
         for node in self.nodes.iter_mut().filter(|node| node.is_running()) {
             node.stop().await;
         }
     }
 
-    pub(crate) fn request(&self, node: usize, method: Method, path: &str) -> RequestBuilder {
+    /// Returns a request without a token.
+    pub fn request(&self, node: usize, method: Method, path: &str) -> RequestBuilder {
         self.client.request(method, format!("http://{}{path}", self.nodes[node].listen))
+    }
+
+    fn admin_request(&self, node: usize, method: Method, path: &str) -> RequestBuilder {
+        let request = self.request(node, method, path);
+        if self.nodes[node].has_tokens() { request.bearer_auth(ADMIN_TOKEN) } else { request }
     }
 
     /// The first election of a new group can outlast the request. The broker then returns a 504,
     /// and a retry completes the change.
-    pub(crate) async fn put(&self, node: usize, path: &str, body: Value) -> Value {
-        read(send_idempotent(self.request(node, Method::PUT, path).json(&body)).await).await
+    pub async fn put(&self, node: usize, path: &str, body: Value) -> Value {
+        read(send_idempotent(self.admin_request(node, Method::PUT, path).json(&body)).await).await
     }
 
-    pub(crate) async fn post(&self, node: usize, path: &str, body: Value) -> Value {
-        read(self.request(node, Method::POST, path).json(&body).send_when_available().await).await
+    pub async fn post(&self, node: usize, path: &str, body: Value) -> Value {
+        read(self.admin_request(node, Method::POST, path).json(&body).send_when_available().await)
+            .await
     }
 
-    pub(crate) async fn get(&self, node: usize, path: &str) -> Value {
-        read(self.request(node, Method::GET, path).send_when_available().await).await
+    pub async fn get(&self, node: usize, path: &str) -> Value {
+        read(self.admin_request(node, Method::GET, path).send_when_available().await).await
     }
 
-    pub(crate) async fn send(&self, node: usize, path: &str, body: &str) -> Response {
-        let request = self.request(node, Method::POST, path).body(body.to_owned());
+    pub async fn send(&self, node: usize, path: &str, body: &str) -> Response {
+        let request = self.admin_request(node, Method::POST, path).body(body.to_owned());
         request.send_when_available().await
     }
 
     /// Sends a message during a failover. A 504 leaves the outcome unknown, so the send is retried
     /// with the same deduplication id.
-    pub(crate) async fn send_retrying(&self, node: usize, path: &str, body: &str) {
-        let send = self.request(node, Method::POST, path).header("x-dedup-id", body);
+    pub async fn send_retrying(&self, node: usize, path: &str, body: &str) {
+        let send = self.admin_request(node, Method::POST, path).header("x-dedup-id", body);
         send_idempotent(send.body(body.to_owned())).await;
     }
 
     /// Polls `GET path` until it succeeds with a body that `matches`.
-    pub(crate) async fn until(&self, node: usize, path: &str, matches: impl Fn(&Value) -> bool) {
+    pub async fn until(&self, node: usize, path: &str, matches: impl Fn(&Value) -> bool) {
         eventually(&format!("GET {path} matches"), async || {
-            let response = self.request(node, Method::GET, path).send_once().await?;
+            let response = self.admin_request(node, Method::GET, path).send_once().await?;
             let is_success = response.status().is_success();
             let body: Value = response.json().await.unwrap();
             if is_success && matches(&body) { Ok(()) } else { Err(body.to_string()) }
@@ -190,10 +199,10 @@ impl Cluster {
     }
 
     /// Polls `/readyz?verbose` until it contains `text`. The broker must stay ready meanwhile.
-    pub(crate) async fn until_ready(&self, node: usize, text: &str) {
+    pub async fn until_ready(&self, node: usize, text: &str) {
         eventually(&format!("/readyz reports {text}"), async || {
             let response =
-                self.request(node, Method::GET, "/readyz?verbose").send_once().await.unwrap();
+                self.admin_request(node, Method::GET, "/readyz?verbose").send_once().await.unwrap();
             assert_eq!(response.status(), 200);
             let body = response.text().await.unwrap();
             if body.contains(text) { Ok(()) } else { Err(body) }
@@ -203,12 +212,12 @@ impl Cluster {
 
     /// Waits until the broker that `node` reports as the queue's preferred leader leads, and returns
     /// its index. Any other leader is about to transfer its leadership.
-    pub(crate) async fn leader_of(&self, node: usize, queue: &str) -> usize {
+    pub async fn leader_of(&self, node: usize, queue: &str) -> usize {
         self.leader(node, "queue", queue).await
     }
 
     /// Like [`leader_of`](Self::leader_of), for the only partition of a topic.
-    pub(crate) async fn leader_of_topic(&self, node: usize, topic: &str) -> usize {
+    pub async fn leader_of_topic(&self, node: usize, topic: &str) -> usize {
         self.leader(node, "topic", topic).await
     }
 
@@ -228,12 +237,8 @@ impl Cluster {
     }
 }
 
-fn three_real_nodes() -> Vec<Node> {
-    (1..=3).map(|number| Node::real(number, tempdir().unwrap())).collect()
-}
-
 /// Returns true if the cluster has `count` brokers and all are up.
-pub(crate) fn all_up(view: &Value, count: usize) -> bool {
+pub fn all_up(view: &Value, count: usize) -> bool {
     let brokers = view["brokers"].as_array().unwrap();
     brokers.len() == count && brokers.iter().all(|broker| broker["up"] == true)
 }
