@@ -179,7 +179,7 @@ mod tests {
             "/v1/boxes": { "get": list, "post": with_query("sealed") },
             "/v1/boxes/{*name}": { "get": with_query("verbose"), "delete": { "responses": {} } },
         } });
-        let operations = Operations::new(&serde_json::from_value(document).unwrap(), &["/v1/"]);
+        let operations = Operations::new(&document, &["/v1/"]);
         let matters = |method: Method, name: &str| {
             let operation = operations.find("/v1/boxes/{*name}", &method).unwrap();
             parameter_matters(operation, name, "1")

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use api::headers;
 use http::{HeaderName, Method};
 use serde_json::Value;
-use utoipa::openapi::OpenApi;
 
 use super::CredentialCheck;
 use super::spelling::is_misspelling;
@@ -76,9 +75,8 @@ pub(super) struct Field {
 
 impl Operations {
     /// Reads the operations whose paths start with one of `prefixes`.
-    pub(crate) fn new(openapi: &OpenApi, prefixes: &[&str]) -> Self {
-        let document = serde_json::to_value(openapi).unwrap_or_default();
-        let mut checked = declarations(&document);
+    pub(crate) fn new(document: &Value, prefixes: &[&str]) -> Self {
+        let mut checked = declarations(document);
         checked.retain(|declaration| {
             prefixes.iter().any(|prefix| declaration.route.starts_with(prefix))
         });

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use client::etcd::ClusterIdentity;
+use serde_json::Value;
 use telemetry::ServerLayer;
 use utoipa::openapi::OpenApi;
 
@@ -114,7 +115,7 @@ impl AppBuilder {
         shutdown: &Shutdown,
     ) {
         let app = self.app();
-        let _ = app.ready.set(self.ready(router, None, &OpenApi::default()));
+        let _ = app.ready.set(self.ready(router, None, empty_document()));
         for Socket { listener, .. } in sockets {
             let settings = self.listen_settings(context.listeners(), Purpose::Peers, tls.cloned());
             let app = Arc::clone(&app);
@@ -166,7 +167,7 @@ impl AppBuilder {
 
     /// Builds the app for the startup phase, which serves the system routes and 503 for all others.
     pub(super) fn app(&self) -> Arc<App> {
-        let starting = self.routes(unavailable(), &OpenApi::default());
+        let starting = self.routes(unavailable(), empty_document());
         Arc::new(App { starting, ready: OnceLock::new() })
     }
 
@@ -204,27 +205,32 @@ impl AppBuilder {
         &self,
         router: Router,
         fast_path: Option<FastPath>,
-        openapi: &OpenApi,
+        document: Value,
     ) -> Ready {
         let fast_path = fast_path.map(|fast_path| self.fast_path(fast_path));
-        Ready { routes: self.routes(router, openapi), fast_path }
+        Ready { routes: self.routes(router, document), fast_path }
     }
 
     fn fast_path(&self, fast_path: FastPath) -> FastPathService {
         FastPathService::new(fast_path, Arc::clone(&self.middleware), &self.layer)
     }
 
-    /// Adds the shared routes and the middleware to a service's router.
-    fn routes(&self, router: Router, openapi: &OpenApi) -> Routes {
-        let router = router.merge(self.system_routes.clone().router(openapi));
+    /// Adds the shared routes and the middleware to a service's router, which `document` describes.
+    fn routes(&self, router: Router, document: Value) -> Routes {
+        let index = self.system_routes.clone().index_router(&document);
+        let router = router.merge(self.system_routes.clone().router(document));
         let router = layers::wrap(router, Arc::clone(&self.middleware), self.layer.clone());
         // The index is public, whatever the service's rules require for other methods on `/`.
         let wrap = |index| {
             layers::wrap(index, Arc::new(self.middleware.unauthenticated()), self.layer.clone())
         };
-        let index = self.system_routes.clone().index_router(openapi).map(wrap);
-        Routes::new(router, index, self.middleware.error_formats.clone())
+        Routes::new(router, index.map(wrap), self.middleware.error_formats.clone())
     }
+}
+
+/// Returns an OpenAPI document without operations.
+fn empty_document() -> Value {
+    serde_json::to_value(OpenApi::default()).unwrap_or_default()
 }
 
 /// Returns a router that responds to every request with 503, for the startup phase.

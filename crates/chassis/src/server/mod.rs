@@ -143,12 +143,13 @@ where
             }
         }
     };
+    let document = serde_json::to_value(&service.openapi).unwrap_or_default();
     if let Some(prefixes) = context.checked_prefixes() {
-        let mut operations = Operations::new(&service.openapi, prefixes);
+        let mut operations = Operations::new(&document, prefixes);
         operations.credentials = context.credential_check();
         let _ = builder.middleware.operations.set(operations);
     }
-    let _ = apps.public.ready.set(builder.ready(service.public, service.front, &service.openapi));
+    let _ = apps.public.ready.set(builder.ready(service.public, service.front, document));
     builder.finish_other_apps(context.listeners(), apps);
     // The service may have opened the peer gate and finished starting in the same poll.
     if let Some(router) = opened.try_recv().ok().or(service.peer)

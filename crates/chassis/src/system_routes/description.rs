@@ -5,7 +5,6 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use serde_json::Value;
-use utoipa::openapi::OpenApi;
 
 use super::openapi;
 use crate::extract::JsonBytes;
@@ -22,10 +21,10 @@ pub(super) struct Description {
 }
 
 impl Description {
-    pub(super) fn new(service: &str, declared: &OpenApi) -> Self {
+    pub(super) fn new(service: &str, declared: Value) -> Self {
+        let has_operations = declared["paths"].as_object().is_some_and(|paths| !paths.is_empty());
         let mut document = openapi::complete(service, declared);
         let summary = serde_json::to_vec(&Summary::of(&document)).expect("a summary is JSON");
-        let has_operations = !declared.paths.paths.is_empty();
         remove_wildcards(&mut document);
         Self {
             document: document.to_string().into(),

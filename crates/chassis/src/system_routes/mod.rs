@@ -6,7 +6,6 @@ mod health;
 mod index;
 mod openapi;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Router;
@@ -15,10 +14,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use client::etcd::ClusterIdentity;
 use http::{HeaderMap, header};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use telemetry::metrics::{Format, Registry};
 use tokio::sync::watch;
-use utoipa::openapi::OpenApi;
 
 use crate::extract::JsonBytes;
 use crate::health::Health;
@@ -38,11 +36,12 @@ pub(crate) struct SystemRoutes {
 }
 
 impl SystemRoutes {
-    /// Builds the routes, except those that `openapi` shows the service to have itself. For
+    /// Builds the routes, except those that the service's OpenAPI document declares. For
     /// example, the coordinator serves `/version` in etcd's format.
-    pub(crate) fn router(self, openapi: &OpenApi) -> Router {
-        let taken: BTreeSet<&str> = openapi.paths.paths.keys().map(String::as_str).collect();
-        let description = Description::new(self.service, openapi);
+    pub(crate) fn router(self, document: Value) -> Router {
+        let paths = document["paths"].as_object().into_iter().flat_map(Map::keys);
+        let taken: Vec<String> = paths.cloned().collect();
+        let description = Description::new(self.service, document);
         let routes: [(&str, MethodRouter<Self>); 4] = [
             ("/version", get(version)),
             (
@@ -53,7 +52,7 @@ impl SystemRoutes {
             ("/docs/{asset}", get(docs::asset)),
         ];
         let all = Self::monitoring().into_iter().chain(routes);
-        self.router_of(all.filter(|(path, _)| !taken.contains(path)))
+        self.router_of(all.filter(|(path, _)| !taken.iter().any(|declared| declared == path)))
     }
 
     /// Builds only the probes and `/metrics`.
@@ -77,9 +76,9 @@ impl SystemRoutes {
             .with_state(self)
     }
 
-    /// Serves `GET /`, unless `openapi` shows that the service does.
-    pub(crate) fn index_router(self, openapi: &OpenApi) -> Option<Router> {
-        let is_taken = openapi.paths.paths.get("/").is_some_and(|item| item.get.is_some());
+    /// Serves `GET /`, unless the service's OpenAPI document declares it.
+    pub(crate) fn index_router(self, document: &Value) -> Option<Router> {
+        let is_taken = document["paths"]["/"]["get"].is_object();
         (!is_taken).then(|| Router::new().route("/", get(index::index)).with_state(self))
     }
 }

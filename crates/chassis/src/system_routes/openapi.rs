@@ -6,7 +6,6 @@ use api::problem::{Code, ProblemDetails};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use utoipa::PartialSchema as _;
-use utoipa::openapi::OpenApi;
 
 /// The prefix of the native API, whose errors are problems. Compatible APIs have their own formats.
 const NATIVE: &str = "/v1/";
@@ -14,8 +13,7 @@ const NATIVE: &str = "/v1/";
 const SHARED_TAG: &str = "operations";
 
 /// Returns the service's document with the version and the shared parts added.
-pub(super) fn complete(service: &str, openapi: &OpenApi) -> Value {
-    let mut document = serde_json::to_value(openapi).unwrap_or_default();
+pub(super) fn complete(service: &str, mut document: Value) -> Value {
     if document["info"]["title"].as_str().is_none_or(str::is_empty) {
         document["info"]["title"] = format!("quartet-{service}").into();
     }
@@ -221,7 +219,7 @@ mod tests {
             "/v1/topics": show("topics", json!({})),
             "/streams": show("streams", json!({ "404": { "description": "gone" } })),
         } });
-        let document = complete("trial", &serde_json::from_value(openapi).unwrap());
+        let document = complete("trial", openapi);
         let of = |path: &str| document["paths"][path]["get"].clone();
         let queues = of("/v1/queues");
         let streams = of("/streams");
