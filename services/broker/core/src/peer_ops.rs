@@ -194,7 +194,9 @@ impl PeerOps {
             cluster_ms: Some(time.physical_ms()),
             is_new: time.is_new(),
             kafka_listeners: self.router.peers.own_kafka_listeners().cloned().unwrap_or_default(),
+            reachable: self.router.reachable_brokers(),
             is_impaired: wal.disk_full
+                || self.router.peers.has_broken_link()
                 || wal.last_fsync > self.router.election_timeout
                 || self.router.node.progress.is_stalled_by(chassis::progress::Cause::Disk),
         }

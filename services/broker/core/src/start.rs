@@ -134,6 +134,8 @@ async fn start_features(
     node.jobs.spawn("repair", |_| node.groups.clone().repair());
     chassis::scrub::spawn(context, &node.jobs, context.config.scrub, Arc::new(node.groups.clone()));
     context.tasks.spawn_until("probe_peers", context.stop.clone(), peer_probe::run(router.clone()));
+    let broken_links = cluster::broken_links::run(router.clone());
+    context.tasks.spawn_until("avoid_broken_links", context.stop.clone(), broken_links);
     let catalog_failed = member.catalog.ended();
     let removed = member.maintain(context);
     let fenced = member.local.startup.fenced(&member.local.groups);

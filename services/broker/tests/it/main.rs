@@ -7,6 +7,7 @@ mod add_partitions;
 mod authorization;
 mod backup;
 mod bad_input;
+mod broken_links;
 mod captures;
 mod cleaner;
 mod cloudevents;

@@ -202,7 +202,7 @@ fn check_target(status: &Status, to: NodeId) -> Result<(), TransferError> {
 }
 
 /// Returns the most up-to-date eligible voter.
-fn best_target(status: &Status) -> Option<NodeId> {
+pub(super) fn best_target(status: &Status) -> Option<NodeId> {
     let eligible = status.peers.iter().filter(|peer| check_target(status, peer.node).is_ok());
     eligible.max_by_key(|peer| peer.matched).map(|peer| peer.node)
 }

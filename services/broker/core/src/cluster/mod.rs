@@ -9,6 +9,7 @@
 //! **Invariant:** a replica is removed only while the applied catalog lists it as leaving, or if an
 //! outdated catalog restarted it here afterwards: see `Catalog::has_no_copy`.
 
+pub(crate) mod broken_links;
 mod catalog_startup;
 pub(crate) mod catch_up;
 pub(crate) mod copies;

@@ -1,6 +1,7 @@
 //! The client side of the peer RPC, and the table of known brokers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -70,6 +71,8 @@ pub(crate) struct Peers {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// The addresses that this broker reports in its responses to probes.
     own_kafka_listeners: OnceLock<NamedKafkaAddresses>,
+    /// This broker cannot reach a peer that other brokers reach.
+    has_broken_link: AtomicBool,
 }
 
 #[derive(Clone, Debug)]
@@ -82,7 +85,7 @@ struct Peer {
 
 impl Peers {
     pub(crate) fn new(cluster: u64, trust: Arc<TlsConfig>) -> Self {
-        Self { cluster, trust, peers: Mutex::default(), own_kafka_listeners: OnceLock::new() }
+        Self { cluster, trust, ..Self::default() }
     }
 
     /// Adds a broker, or updates its name and peer URL.
@@ -120,9 +123,25 @@ impl Peers {
         peers.get(&node).is_some_and(|peer| peer.probe.is_unresponsive())
     }
 
-    /// Returns true if the broker last reported a full or slow disk.
+    /// Returns true if the broker last reported a full or slow disk, or a broken link.
     pub(crate) fn is_impaired(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(|peer| peer.probe.is_impaired())
+    }
+
+    /// Returns the peers that reach all of `brokers` and at least one more.
+    pub(crate) fn reaching_more_than(&self, brokers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let peers = self.peers.lock();
+        let better = peers.iter().filter(|(_, peer)| peer.probe.reaches_more_than(brokers));
+        better.map(|(node, _)| *node).collect()
+    }
+
+    pub(crate) fn has_broken_link(&self) -> bool {
+        self.has_broken_link.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the value has changed.
+    pub(crate) fn set_has_broken_link(&self, is_broken: bool) -> bool {
+        self.has_broken_link.swap(is_broken, Ordering::Relaxed) != is_broken
     }
 
     /// Only the first call has an effect.

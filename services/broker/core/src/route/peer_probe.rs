@@ -5,12 +5,14 @@
 //! connection. If a peer does not respond within an election timeout, it counts as unresponsive,
 //! and its long polls move to another replica. One small request serves all waiters.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::http::Client;
 use client::{TlsConfig, Url};
+use consensus::NodeId;
 use erased::join_all;
 use http::Method;
 use mutex::{Mutex, MutexGuard};
@@ -29,7 +31,7 @@ pub(crate) const PATH: &str = "/peer/v1/broker/time";
 const MAX_BYTES: usize = 64 << 10;
 /// Probe interval for peers that no request waits for. It bounds the time for which publishes
 /// without a key still go to a peer that hangs.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum round-trip time of a response that is used to compare clocks.
 const MAX_ROUND_TRIP_MS: u64 = 500;
 
@@ -44,12 +46,16 @@ pub(crate) struct TimeResponse {
     /// See [`Clocks::is_new`].
     #[serde(default)]
     pub(crate) is_new: bool,
-    /// Its disk is full, slow or stalled, so it would soon give up any leadership that it received.
+    /// It would soon give up any leadership that it received, because its disk is full, slow or stalled,
+    /// or because it has a [broken link](crate::cluster::broken_links).
     #[serde(default)]
     pub(crate) is_impaired: bool,
     /// The advertised addresses of its named Kafka listeners. Older releases have none.
     #[serde(default, skip_serializing_if = "NamedKafkaAddresses::is_empty")]
     pub(crate) kafka_listeners: NamedKafkaAddresses,
+    /// The brokers that it reaches, including itself. Older releases report none.
+    #[serde(default)]
+    pub(crate) reachable: BTreeSet<NodeId>,
 }
 
 /// The result of the last probe of one peer.
@@ -62,6 +68,8 @@ pub(super) struct PeerProbe {
     /// Its clocks, while it is reachable.
     clocks: Mutex<Option<Clocks>>,
     is_impaired: AtomicBool,
+    /// The brokers that it reaches. The set is empty while it does not respond.
+    reachable: Mutex<BTreeSet<NodeId>>,
     /// They outlast a failed probe, because an unresponsive broker may still be a leader.
     kafka_listeners: Mutex<NamedKafkaAddresses>,
 }
@@ -73,6 +81,7 @@ impl PeerProbe {
             has_failed: watch::Sender::new(false),
             clocks: Mutex::default(),
             is_impaired: AtomicBool::new(false),
+            reachable: Mutex::default(),
             kafka_listeners: Mutex::default(),
         }
     }
@@ -90,6 +99,12 @@ impl PeerProbe {
 
     pub(super) fn is_impaired(&self) -> bool {
         self.is_impaired.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the peer reaches all of `brokers` and at least one more.
+    pub(super) fn reaches_more_than(&self, brokers: &BTreeSet<NodeId>) -> bool {
+        let reachable = self.reachable.lock();
+        reachable.len() > brokers.len() && reachable.is_superset(brokers)
     }
 
     pub(super) fn kafka_listeners(&self) -> MutexGuard<'_, NamedKafkaAddresses> {
@@ -122,6 +137,8 @@ impl PeerProbe {
         };
         let is_impaired = response.as_ref().is_some_and(|response| response.is_impaired);
         self.is_impaired.store(is_impaired, Ordering::Relaxed);
+        let reachable = response.as_ref().map(|response| response.reachable.clone());
+        *self.reachable.lock() = reachable.unwrap_or_default();
         if let Some(response) = &response {
             self.kafka_listeners().clone_from(&response.kafka_listeners);
         }
@@ -164,6 +181,15 @@ pub(crate) async fn run(router: Arc<Router>) {
 }
 
 impl Router {
+    /// Returns this broker and the peers that it reaches. A probe can time out on a saturated link, so an
+    /// open Raft stream counts too.
+    pub(crate) fn reachable_brokers(&self) -> BTreeSet<NodeId> {
+        let is_reachable = |node: &NodeId| {
+            !self.peers.is_unresponsive(*node) || self.node.groups.is_connected(*node)
+        };
+        self.peers.nodes().into_iter().filter(is_reachable).chain([self.node.id()]).collect()
+    }
+
     /// Describes a clock problem: of this broker, or else of a reachable peer.
     pub(crate) fn clock_problem(&self) -> Option<String> {
         let time = &self.node.time;

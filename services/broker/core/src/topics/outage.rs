@@ -147,7 +147,7 @@ impl Router {
         Err(MessageError::from(error).in_group(|| route.title()))
     }
 
-    /// Returns true if the partition's only replica is on a peer whose disk is full, slow or stalled.
+    /// Returns true if the partition's only replica is on a peer that has a bad disk or a broken link.
     /// It still serves reads, so it is not down, and no other broker can take it over.
     pub(super) fn is_impaired(&self, partition: &PartitionHandle) -> bool {
         let placement = partition.route.placement();
