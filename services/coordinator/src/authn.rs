@@ -339,6 +339,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test occupies the blocking thread itself")]
     fn cancelled_request_keeps_permit_until_hash_finishes() {
         let runtime =
             tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
