@@ -204,6 +204,8 @@ fn register_notices(context: &Context<Settings>, router: &Arc<Router>) {
     cluster::redundancy::watch(context, router.clone());
     let clock_router = router.clone();
     context.health.notice("clock", move || clock_router.clock_problem().map_or(Ok(()), Err));
+    let links_router = router.clone();
+    context.health.transient_notice("links", move || cluster::broken_links::check(&links_router));
 
     let orphans = Arc::new(AtomicUsize::new(0));
     let counting = cluster::count_orphans(router.node.clone(), orphans.clone());

@@ -61,6 +61,8 @@ fn every_broker_moves_dead_letters_across_a_broken_link() {
         }
         assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
 
+        cluster.until_ready(0, "cannot reach `b2`, although other brokers can").await;
+
         // The preferred leaders do not take the queues back while the link is broken.
         let before = cluster.get(2, "/v1/cluster/groups").await;
         sleep(Duration::from_secs(40)).await;

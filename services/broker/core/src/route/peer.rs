@@ -1,7 +1,6 @@
 //! The client side of the peer RPC, and the table of known brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -71,8 +70,8 @@ pub(crate) struct Peers {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// The addresses that this broker reports in its responses to probes.
     own_kafka_listeners: OnceLock<NamedKafkaAddresses>,
-    /// This broker cannot reach a peer that other brokers reach.
-    has_broken_link: AtomicBool,
+    /// The peers that this broker cannot reach, although most other brokers can.
+    broken_links: Mutex<BTreeSet<NodeId>>,
 }
 
 #[derive(Clone, Debug)]
@@ -128,20 +127,21 @@ impl Peers {
         self.get(node).is_some_and(|peer| peer.probe.is_impaired())
     }
 
-    /// Returns the peers that reach all of `brokers` and at least one more.
-    pub(crate) fn reaching_more_than(&self, brokers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    /// Returns the brokers that each responding peer reaches. Older releases do not report them.
+    pub(crate) fn reachability(&self) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
         let peers = self.peers.lock();
-        let better = peers.iter().filter(|(_, peer)| peer.probe.reaches_more_than(brokers));
-        better.map(|(node, _)| *node).collect()
+        let reports = peers.iter().map(|(node, peer)| (*node, peer.probe.reachable()));
+        reports.filter(|(_, reached)| !reached.is_empty()).collect()
     }
 
-    pub(crate) fn has_broken_link(&self) -> bool {
-        self.has_broken_link.load(Ordering::Relaxed)
+    pub(crate) fn broken_links(&self) -> BTreeSet<NodeId> {
+        self.broken_links.lock().clone()
     }
 
-    /// Returns true if the value has changed.
-    pub(crate) fn set_has_broken_link(&self, is_broken: bool) -> bool {
-        self.has_broken_link.swap(is_broken, Ordering::Relaxed) != is_broken
+    /// Returns true if the set has changed.
+    pub(crate) fn set_broken_links(&self, missed: BTreeSet<NodeId>) -> bool {
+        let mut current = self.broken_links.lock();
+        std::mem::replace(&mut *current, missed) != *current
     }
 
     /// Only the first call has an effect.

@@ -101,10 +101,8 @@ impl PeerProbe {
         self.is_impaired.load(Ordering::Relaxed)
     }
 
-    /// Returns true if the peer reaches all of `brokers` and at least one more.
-    pub(super) fn reaches_more_than(&self, brokers: &BTreeSet<NodeId>) -> bool {
-        let reachable = self.reachable.lock();
-        reachable.len() > brokers.len() && reachable.is_superset(brokers)
+    pub(super) fn reachable(&self) -> BTreeSet<NodeId> {
+        self.reachable.lock().clone()
     }
 
     pub(super) fn kafka_listeners(&self) -> MutexGuard<'_, NamedKafkaAddresses> {

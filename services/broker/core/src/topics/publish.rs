@@ -269,7 +269,7 @@ impl Topics {
     }
 
     /// Returns the first partition from `first` on that is not down, or `first` if all are. One
-    /// with an impaired disk is the last choice.
+    /// on an impaired broker is the last choice.
     pub(super) fn first_up(&self, topic: &TopicHandle, first: u32) -> u32 {
         let count = topic.partition_count();
         if count == 1 {
