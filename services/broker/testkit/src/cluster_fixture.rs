@@ -56,14 +56,15 @@ impl Cluster {
 
     /// Starts three real brokers with mutual TLS, and with settings that `Config` has no field for.
     ///
-    /// It enables [`VirtualTime`], so that a busy machine causes no timeout. The test therefore needs a
-    /// current-thread runtime.
+    /// A long election timeout and [`VirtualTime`] protect the leaders on a busy machine. The test
+    /// therefore needs a current-thread runtime.
     pub async fn start_with_peer_tls(peer_tls: &PeerTls, settings: &Value) -> Self {
         VirtualTime::enable();
         let mut nodes: Vec<_> = (1..=3).map(Node::real).collect();
         for node in &mut nodes {
             node.settings = Some(settings.clone());
             node.peer_tls = Some(peer_tls.clone());
+            node.configure = |config| config.cluster.members.election_ms = 4_000;
         }
         Self::start_of(nodes, None).await
     }

@@ -1,7 +1,6 @@
 //! Spans of a publish and its delivery.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use broker::Config;
 use chassis::config::Correlation;
@@ -29,15 +28,15 @@ pub(crate) fn span_named<'a>(spans: &'a [RecordedSpan], name: &str) -> &'a Recor
 }
 
 /// Like [`simulator::test`], but records the spans of the nodes instead of printing their log.
-pub(crate) fn simulate_traced(body: impl AsyncFn(World, Recorder) + Sync) {
-    static RUN_COUNT: AtomicU64 = AtomicU64::new(0);
+///
+/// The tests of a process share the recorder, and equal seeds would give them equal trace IDs. Each
+/// therefore has its own `salt`.
+pub(crate) fn simulate_traced(salt: u64, body: impl AsyncFn(World, Recorder) + Sync) {
     let recorder = record();
     let subscriber = tracing::dispatcher::get_default(Clone::clone);
     for seed in sim::seeds(1) {
-        // The tests of a process share the recorder, and equal seeds would give them equal trace IDs.
-        let seed = seed ^ (RUN_COUNT.fetch_add(1, Ordering::Relaxed) << 32);
         println!("QUARTET_SIM_SEED={seed}");
-        simulator::run(seed, async |world| {
+        simulator::run(seed ^ (salt << 32), async |world| {
             let _default = tracing::dispatcher::set_default(&subscriber);
             body(world, recorder.clone()).await;
         });
@@ -223,7 +222,7 @@ async fn parent_correlation_adds_webhook_to_publish_trace() {
 
 #[test]
 fn forwarded_request_stays_in_same_trace() {
-    simulate_traced(async |world, recorder| {
+    simulate_traced(0, async |world, recorder| {
         let cluster = Cluster::start(&world).await;
         cluster.put(0, "/v1/queues/q", json!({ "replicas": 1 })).await;
         // A broker that does not know the queue or its leader yet would make further calls.
@@ -276,7 +275,7 @@ fn forwarded_request_stays_in_same_trace() {
 /// Each broker leads some of the groups, follows others, and has no replica of the rest.
 #[test]
 fn healthy_cluster_has_no_failed_span() {
-    simulate_traced(async |world, recorder| {
+    simulate_traced(1, async |world, recorder| {
         const PULL: &str = "/v1/topics/t/subscriptions/s/pull";
         let cluster = Cluster::start(&world).await;
         let call = async |node: usize, method: Method, path: &str, body: serde_json::Value| {

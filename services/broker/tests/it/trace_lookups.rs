@@ -121,7 +121,7 @@ async fn sqs_visibility_change_is_extend_or_nack_below_delivery() {
 
 #[test]
 fn settlement_on_another_broker_is_child_of_stored_hop() {
-    simulate_traced(async |world, recorder| {
+    simulate_traced(2, async |world, recorder| {
         let cluster = Cluster::start(&world).await;
         cluster.put(0, "/v1/queues/q", json!({ "replicas": 3 })).await;
         let sent = cluster.send(0, "/v1/queues/q/messages", "x").await;
