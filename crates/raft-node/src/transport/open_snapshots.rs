@@ -12,18 +12,22 @@ use tokio::time::{Duration, Instant};
 /// Time for which a file stays open after its last transfer. It covers a restart of the receiver. A
 /// replaced file occupies disk space for this long.
 const RESUME_WINDOW: Duration = Duration::from_secs(120);
+/// The same while a receiver has not been sent the end of the file. It covers a reboot or a repair.
+const INTERRUPTED_WINDOW: Duration = Duration::from_secs(20 * 60);
 /// Maximum number of open files.
 const OPEN_MAX: usize = 16;
 /// A smaller snapshot is not worth resuming.
 const MIN_BYTES: u64 = 1 << 20;
 
-#[derive(Default)]
-pub(crate) struct OpenSnapshots(Mutex<BTreeMap<(GroupId, Index), OpenSnapshot>>);
+#[derive(Clone, Default)]
+pub(crate) struct OpenSnapshots(Arc<Mutex<BTreeMap<(GroupId, Index), OpenSnapshot>>>);
 
 struct OpenSnapshot {
     /// Running transfers hold the other references.
     reader: Arc<SnapshotReader>,
     used_at: Instant,
+    /// The time for which the file stays open after `used_at`.
+    window: Duration,
 }
 
 impl OpenSnapshots {
@@ -33,7 +37,11 @@ impl OpenSnapshots {
             return;
         }
         let mut files = self.0.lock();
-        let file = OpenSnapshot { reader: reader.clone(), used_at: Instant::now() };
+        let file = OpenSnapshot {
+            reader: reader.clone(),
+            used_at: Instant::now(),
+            window: INTERRUPTED_WINDOW,
+        };
         let mut closed = files.insert((group, reader.index()), file);
         if files.len() > OPEN_MAX {
             let oldest = files.iter().min_by_key(|(_, file)| file.used_at).map(|(key, _)| *key);
@@ -46,14 +54,22 @@ impl OpenSnapshots {
         self.0.lock().get(&(group, index)).map(|file| file.reader.clone())
     }
 
-    /// Closes the files that no transfer has used for [`RESUME_WINDOW`].
+    /// Records that a transfer has reached the end of the snapshot at `index`. Its receiver will not
+    /// resume an older one.
+    pub(super) fn note_sent(&self, group: GroupId, index: Index) {
+        for (_, file) in self.0.lock().range_mut((group, Index::ZERO)..=(group, index)) {
+            file.window = RESUME_WINDOW;
+        }
+    }
+
+    /// Closes the files that no transfer has used within their window.
     pub(crate) fn expire(&self, now: Instant) {
         let mut files = self.0.lock();
         let expired = files.extract_if(.., |_, file| {
             if Arc::strong_count(&file.reader) > 1 {
                 file.used_at = now;
             }
-            now >= file.used_at + RESUME_WINDOW
+            now >= file.used_at + file.window
         });
         close(expired.map(|(_, file)| file).collect());
     }

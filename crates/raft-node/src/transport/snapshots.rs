@@ -15,6 +15,7 @@ use telemetry::metrics::Counter;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::entries::Source;
+use super::open_snapshots::OpenSnapshots;
 use super::peers::Shared;
 use super::priority::ResponsePacer;
 use super::respond::{self, BodyError, PeerBody, problem};
@@ -91,7 +92,9 @@ pub(super) async fn serve(
     let crc = reader.crc();
     let mut response = Response::new(());
     pacer.announce(response.headers_mut());
-    let transfer = Transfer { reader, range: from..end, pacer, sent, _permit: permit };
+    let files = shared.open_snapshots.clone();
+    let transfer =
+        Transfer { group, files, reader, range: from..end, pacer, sent, _permit: permit };
     let mut response = response.map(|()| transfer.into_body());
     if range.is_some() {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
@@ -192,6 +195,8 @@ fn sent_counter(shared: &Shared, headers: &HeaderMap) -> Option<Counter> {
 
 /// The unsent part of one response.
 struct Transfer {
+    group: GroupId,
+    files: OpenSnapshots,
     reader: Arc<SnapshotReader>,
     range: Range<u64>,
     pacer: ResponsePacer,
@@ -218,6 +223,9 @@ impl Transfer {
             sent.add(chunk.len() as u64);
         }
         self.range.start += len as u64;
+        if self.range.start == self.reader.body_len() {
+            self.files.note_sent(self.group, self.reader.index());
+        }
         Ok(Some((Frame::data(chunk), self)))
     }
 }
