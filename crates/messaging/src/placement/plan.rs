@@ -21,7 +21,8 @@ pub struct PlanLimits {
     pub preferred: usize,
     /// Downtime after which a broker's replicas are replaced.
     pub replace_after_ms: u64,
-    /// Downtime of the target broker after which a move is cancelled.
+    /// Downtime of the target broker after which a move is cancelled, if the group needs a repair that
+    /// the move delays. Any other move also waits for twice `replace_after_ms`.
     pub cancel_after_ms: u64,
     /// Delay before rebalancing after a broker comes up.
     pub settle_ms: u64,
@@ -96,6 +97,11 @@ impl<'a> Plan<'a> {
         };
         for (_, placement) in plan.moving() {
             let Some(moving) = placement.move_ else { continue };
+            // A move that waits for its target copies nothing, and must not block other moves.
+            if moving.add.is_some_and(|target| plan.is_down_for(target, limits.cancel_after_ms)) {
+                plan.moves -= 1;
+                continue;
+            }
             for node in [moving.add, moving.remove].into_iter().flatten() {
                 *plan.busy.entry(node).or_default() += 1;
             }
@@ -218,12 +224,12 @@ impl<'a> Plan<'a> {
         self.commands.push(CatalogCommand::BeginMove { group, expect, add, remove });
     }
 
-    /// Cancels moves to brokers that are down or draining, which would block other moves.
+    /// Cancels moves to brokers that are draining or will probably not return.
     fn cancel_stuck_moves(&mut self) {
         for (group, placement) in self.moving() {
             let Some(moving) = placement.move_ else { continue };
             let Some(target) = moving.add else { continue };
-            if !moving.cancelled && self.is_unusable_target(target) {
+            if !moving.cancelled && self.is_unusable_target(group, placement, target) {
                 let generation = placement.generation;
                 self.commands.push(CatalogCommand::CancelMove { group, generation });
             }
@@ -231,10 +237,28 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns true if the target of a move was removed, is draining or has been down for too long.
-    fn is_unusable_target(&self, node: NodeId) -> bool {
-        let Some(broker) = self.brokers().get(&node) else { return true };
-        let down_ms = self.downtime(broker);
-        broker.draining || down_ms.is_some_and(|down_ms| down_ms >= self.limits.cancel_after_ms)
+    /// A cancellation discards what the target has copied.
+    fn is_unusable_target(&self, group: GroupId, placement: &Placement, node: NodeId) -> bool {
+        if self.brokers().get(&node).is_none_or(|broker| broker.draining) {
+            return true;
+        }
+        let is_abandoned = self.is_down_for(node, self.limits.replace_after_ms.saturating_mul(2));
+        self.is_down_for(node, self.limits.cancel_after_ms)
+            && (is_abandoned || self.can_repair(group, placement))
+    }
+
+    fn is_down_for(&self, node: NodeId, duration_ms: u64) -> bool {
+        let down_ms = self.brokers().get(&node).and_then(|broker| self.downtime(broker));
+        down_ms.is_some_and(|down_ms| down_ms >= duration_ms)
+    }
+
+    /// Returns true if the group has a corrupt replica, or lacks one that another broker could host.
+    fn can_repair(&self, group: GroupId, placement: &Placement) -> bool {
+        let is_kept =
+            |node: &NodeId| self.brokers().get(node).is_some_and(|broker| !self.is_lost(broker));
+        let lacks_replica = placement.nodes().filter(is_kept).count() < placement.wanted.into();
+        placement.replicas.iter().any(|replica| replica.damaged)
+            || (lacks_replica && self.spare(group, placement, None).is_some())
     }
 
     /// Moves replicas that are corrupt or on a draining or lost broker.

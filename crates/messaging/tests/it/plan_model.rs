@@ -275,3 +275,29 @@ proptest! {
         prop_assert!(copies.all(|copy| !copy.damaged));
     }
 }
+
+/// Returns the minutes after which the planner cancels a move whose target is down.
+fn minutes_until_cancellation(brokers: u64, is_source_up: bool) -> Option<u64> {
+    let mut cluster = Cluster::new(brokers, 1);
+    cluster.put(0, &[3]);
+    let (&group, placement) = cluster.catalog.groups().iter().next().unwrap();
+    let expect = placement.generation;
+    let remove = placement.nodes().next();
+    let add = (1..=brokers).map(NodeId).find(|node| placement.replica(*node).is_none());
+    cluster.apply(&CatalogCommand::BeginMove { group, expect, add, remove });
+    cluster.apply(&CatalogCommand::SetUp { node: remove.unwrap(), up: is_source_up });
+    cluster.now += PlanLimits::default().replace_after_ms;
+    cluster.apply(&CatalogCommand::SetUp { node: add.unwrap(), up: false });
+    (0..60).find(|minutes| {
+        let clock = PlannerClock { now_ms: cluster.now + minutes * 60_000, leading_since_ms: 0 };
+        let commands = plan(&cluster.catalog, &clock, PlanLimits::default());
+        commands.iter().any(|command| matches!(command, CatalogCommand::CancelMove { .. }))
+    })
+}
+
+#[test]
+fn move_waits_for_its_target_unless_another_broker_can_restore_redundancy() {
+    assert_eq!(minutes_until_cancellation(5, true), Some(20));
+    assert_eq!(minutes_until_cancellation(4, false), Some(20));
+    assert_eq!(minutes_until_cancellation(5, false), Some(1));
+}

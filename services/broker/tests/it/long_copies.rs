@@ -146,3 +146,39 @@ fn drain_ends_under_writes_and_copies_each_message_once() {
         cluster.stop().await;
     });
 }
+
+#[test]
+fn move_resumes_after_its_receiver_was_down_for_more_than_ten_minutes() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, "/v1/topics/t", json!({})).await;
+        let leader = cluster.leader_of_topic(0, "t").await;
+        let mut publisher = Publisher::default();
+        publisher.publish(&cluster, leader, TWO_SNAPSHOTS + 2).await;
+        cluster.join_with(slow_copies).await;
+        cluster.until(leader, "/v1/cluster", |view| all_up(view, 4)).await;
+        let receiver = 3;
+        let drained = cluster.nodes[(leader + 1) % 3].name.clone();
+        cluster.post(leader, &format!("/v1/cluster/members/{drained}/drain"), json!({})).await;
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        let written = written_bytes(&cluster, receiver).await;
+        assert!(written > 10 * MIB, "the receiver has copied only {written} bytes");
+
+        cluster.nodes[receiver].kill().await;
+        for _ in 0..22 {
+            publisher.publish(&cluster, leader, 1).await;
+            tokio::time::sleep(Duration::from_secs(30)).await;
+            assert_eq!(cluster.get(leader, "/v1/cluster").await["moving"], 1);
+        }
+        cluster.nodes[receiver].configure = |_| ();
+        cluster.nodes[receiver].start().await;
+        eventually("the move has ended", async || {
+            publisher.publish(&cluster, leader, 1).await;
+            tokio::time::sleep(PUBLISH_INTERVAL).await;
+            cluster.get(leader, "/v1/cluster").await["moving"] == 0
+        })
+        .await;
+        assert_copied_once(&cluster, receiver, publisher.published, written).await;
+        cluster.stop().await;
+    });
+}
