@@ -24,8 +24,8 @@ use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachi
 pub(super) const QUEUED_CHUNKS: usize = 2;
 /// A download that makes no progress for this long is aborted, because it holds disk space.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time for which the source of a group may be unreachable.
-pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for which the source of a group may be unreachable. It is shorter than a session's lifetime.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// A backup whose content is fixed.
 pub struct Download {

@@ -5,13 +5,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::http::Client;
+use client::http::{Client, Streaming};
 use client::{Outcome, TlsConfig, Url};
 use consensus::{GroupId, NodeId};
 use futures_util::future::BoxFuture;
 use http::Method;
 use mutex::Mutex;
+use resilience::deadline::of_caller;
 use resilience::retry::Repeat;
+use resilience::{Clock as _, SystemClock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,8 +25,14 @@ use crate::directory::{KafkaAddress, NamedKafkaAddresses};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
 
-/// Timeout of a peer call, in addition to the duration of its long poll.
+/// Time for the response to a peer call to start, in addition to the duration of its long poll and of
+/// its upload. The response may then stall for as long.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The slowest upload that does not time out.
+const MIN_UPLOAD_BYTES_PER_MS: u64 = 32;
+/// Time for which a response must stall before a failed probe ends the call. The response itself can
+/// delay the probe on a slow link.
+const STALL_GRACE: Duration = Duration::from_secs(2);
 
 /// A request that one broker sends to another. The items mean the same as in [`Op`].
 pub(crate) trait PeerRequest<S = ()>: Serialize {
@@ -80,6 +88,41 @@ struct Peer {
     url: String,
     client: Client,
     probe: Arc<PeerProbe>,
+}
+
+impl Peer {
+    /// Reads a response for as long as it advances.
+    async fn read_body(&self, response: Streaming) -> Result<Bytes, String> {
+        let mut response = response.idle_timeout(CALL_TIMEOUT);
+        let mut chunks = Vec::new();
+        let mut len = 0;
+        while len <= wire::MAX_BYTES {
+            let failed = async {
+                tokio::time::sleep(STALL_GRACE).await;
+                self.probe.unresponsive().await;
+            };
+            let chunk = tokio::select! {
+                biased;
+                chunk = response.chunk() => chunk.map_err(|error| error.to_string())?,
+                () = failed => return Err("the broker failed its liveness probe".to_owned()),
+            };
+            match chunk {
+                Some(chunk) => {
+                    len += chunk.len();
+                    chunks.push(chunk);
+                }
+                None if chunks.len() == 1 => return Ok(chunks.remove(0)),
+                None => return Ok(chunks.concat().into()),
+            }
+        }
+        Err("the response exceeds the size limit".to_owned())
+    }
+}
+
+/// Returns the time that the callee has. The client does not send it for a streamed response.
+fn deadline_ms(timeout: Duration) -> u64 {
+    let inherited = of_caller().map(|deadline| deadline.left_ms(SystemClock.now()));
+    inherited.unwrap_or(u64::MAX).min(timeout.as_millis() as u64)
 }
 
 impl Peers {
@@ -214,11 +257,14 @@ impl Peers {
             let reason = "the address of its broker is not known yet".to_owned();
             return Err(LogError::Unreachable { reason }.into());
         };
+        let upload_ms = body.len() as u64 / MIN_UPLOAD_BYTES_PER_MS;
+        let timeout = CALL_TIMEOUT + Duration::from_millis(options.wait_ms + upload_ms);
         let call = peer.client.call(Method::POST, wire::PATH);
         let call = call
             .body(wire::MEDIA_TYPE, body)
             .header(api::headers::FORWARDED_BY, &node.name)
-            .timeout(CALL_TIMEOUT + Duration::from_millis(options.wait_ms))
+            .header(api::headers::DEADLINE_MS, &deadline_ms(timeout).to_string())
+            .timeout(timeout)
             .repeat(Repeat::Unsafe);
         let call = if options.wait_ms == 0 { call } else { call.long_poll() };
         let call = match causal_time::header_value(&node.time) {
@@ -229,17 +275,25 @@ impl Peers {
             || LogError::Unreachable { reason: format!("{} does not respond", peer.name) };
         let sent = if options.is_idempotent {
             tokio::select! {
-                sent = call.send() => sent,
+                sent = call.stream() => sent,
                 () = peer.probe.unresponsive() => return Err(unresponsive().into()),
             }
         } else {
-            call.send().await
+            call.stream().await
         };
         match sent {
             Ok(reply) => {
                 causal_time::receive(&node.time, &reply.headers);
+                let body = peer.read_body(reply).await.map_err(|error| {
+                    tracing::debug!(
+                        broker = &*peer.name,
+                        error,
+                        "incomplete response from a peer broker"
+                    );
+                    if options.is_idempotent { unresponsive() } else { LogError::Indeterminate }
+                })?;
                 recorder.record(&peer.name);
-                Ok(reply.body)
+                Ok(body)
             }
             Err(error) if error.outcome == Outcome::NotDone || options.is_idempotent => {
                 let reason = format!("{}: {error}", peer.name);
