@@ -8,6 +8,7 @@ pub(crate) mod memory;
 mod s3;
 mod s3_http;
 mod s3_signing;
+mod s3_upload;
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -5,19 +5,22 @@ use std::time::Duration;
 use anyhow::Context as _;
 use async_trait::async_trait;
 use client::TlsConfig;
-use http_body_util::BodyExt as _;
+use futures_util::stream;
+use http_body_util::{BodyExt as _, StreamBody};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
     HttpResponseBody, HttpService,
 };
 
+use super::s3_upload::Upload;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time limit of a request without a body.
+/// The time for which a response may take to start, after the last progress of its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time limit of a `GET`, whose size is unknown.
+/// The same for a `GET`, and the time for which a response body may stall.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// The slowest upload that does not time out.
+/// The rate at which an upload is assumed to leave the socket buffers, which hide its progress.
 const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 128 << 10;
 
 #[derive(Clone, Debug)]
@@ -53,11 +56,28 @@ impl HttpService for Connector {
             _ => REQUEST_TIMEOUT + Duration::from_secs(upload_seconds),
         };
         let request = self.0.request(head.method, head.uri.to_string());
-        let request = request.headers(head.headers).timeout(timeout);
-        let response = request.body(reqwest::Body::wrap(body)).send().await.map_err(classify)?;
-        let response = http::Response::<reqwest::Body>::from(response);
-        Ok(response.map(|body| HttpResponseBody::new(body.map_err(classify))))
+        let upload = Upload::new(body);
+        let stalled = upload.stalled(timeout);
+        let request = request.headers(head.headers).body(reqwest::Body::wrap(upload));
+        let response = tokio::select! {
+            response = request.send() => response.map_err(classify)?,
+            () = stalled => return Err(timed_out()),
+        };
+        Ok(http::Response::<reqwest::Body>::from(response).map(with_idle_timeout))
     }
+}
+
+fn with_idle_timeout(body: reqwest::Body) -> HttpResponseBody {
+    let frames = stream::try_unfold(body, |mut body| async move {
+        let next = tokio::time::timeout(DOWNLOAD_TIMEOUT, body.frame()).await;
+        let frame = next.map_err(|_elapsed| timed_out())?.transpose().map_err(classify)?;
+        Ok(frame.map(|frame| (frame, body)))
+    });
+    HttpResponseBody::new(StreamBody::new(frames))
+}
+
+fn timed_out() -> HttpError {
+    HttpError::new_boxed(HttpErrorKind::Request, "the request timed out without progress".into())
 }
 
 /// Chooses the kind by which `object_store` decides on a retry.
