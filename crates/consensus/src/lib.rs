@@ -99,6 +99,7 @@ mod effect;
 mod log;
 mod progress;
 mod raft;
+mod send_budget;
 
 mod multi;
 

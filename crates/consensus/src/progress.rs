@@ -123,7 +123,11 @@ impl Progress {
         }
         self.next = self.next.max(matched.next());
         match self.mode {
-            Mode::Probe => self.replicate(),
+            Mode::Probe => match self.checked_probe_end() {
+                // The follower replies to a receipt check before the probe's entries are durable.
+                Some(end) if self.next == matched.next() => self.replicate_after(end),
+                _ => self.replicate(),
+            },
             // The follower has installed the offered snapshot, or one after which the log continues.
             Mode::Snapshot(index) if self.matched >= index.min(base) => self.replicate(),
             // A follower whose installation is blocked accepts appends, but acknowledges none. Only a
@@ -137,10 +141,15 @@ impl Progress {
     }
 
     fn replicate(&mut self) {
+        self.in_flight.clear();
+        self.replicate_after(self.matched);
+    }
+
+    fn replicate_after(&mut self, sent: Index) {
         self.mode = Mode::Replicate;
         self.paused = false;
-        self.in_flight.clear();
-        self.next = self.matched.next();
+        self.in_flight.is_checked = false;
+        self.next = sent.next();
     }
 
     /// Restarts probing for the match point at `next`.
@@ -230,6 +239,15 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn delayed_probe_is_not_sent_again_while_follower_writes_it() {
+        let mut progress = Progress::new(Index(5), true);
+        progress.in_flight.push(Index(9), 1 << 20);
+        progress.check_receipt();
+        progress.handle_matched(Index(4), Index::ZERO);
+        assert_eq!((progress.mode, progress.next), (Mode::Replicate, Index(10)));
+    }
 
     #[test]
     fn follower_that_acknowledges_nothing_is_probed_once_its_entries_are_compacted() {

@@ -4,6 +4,9 @@
 //! node thus knows whether it receives from a peer, and whether the peer receives from it. A
 //! follower only needs to receive from its leader. A leader needs both directions with a majority,
 //! because it cannot make progress across a one-way partition.
+//!
+//! On a slow link, a heartbeat waits behind data. The host reports that this data advances, which
+//! postpones both timeouts. Only a heartbeat revives a peer that has timed out.
 
 use std::collections::BTreeMap;
 
@@ -111,6 +114,17 @@ impl Liveness {
             if peer.groups == 0 {
                 self.peers.remove(&node);
             }
+        }
+    }
+
+    pub(super) fn is_tracked(&self, node: NodeId) -> bool {
+        self.peers.contains_key(&node)
+    }
+
+    pub(super) fn note_traffic(&mut self, node: NodeId, received_ms: u64, delivered_ms: u64) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.received_ms = peer.received_ms.max(received_ms);
+            peer.echoed_ms = peer.echoed_ms.max(delivered_ms.min(peer.received_ms));
         }
     }
 

@@ -21,6 +21,7 @@ use crate::message::Message;
 use crate::mutants::{self, Mutant};
 use crate::node_set::NodeSet;
 use crate::raft::Raft;
+use crate::send_budget::SendBudgets;
 
 /// Settings shared by all groups of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,6 +63,7 @@ pub struct Multi {
     /// Groups that had an input since the last flush.
     touched: BTreeSet<GroupId>,
     liveness: Liveness,
+    budgets: SendBudgets,
     now_ms: u64,
     scratch: Vec<Effect>,
 }
@@ -86,6 +88,7 @@ impl Multi {
             timers: BTreeSet::new(),
             touched: BTreeSet::new(),
             liveness: Liveness::new(config, now_ms),
+            budgets: SendBudgets::default(),
             now_ms,
             scratch: Vec::new(),
         }
@@ -117,8 +120,9 @@ impl Multi {
             self.timers.remove(&(deadline_ms, group));
         }
         self.touched.remove(&group);
+        self.budgets.release(group);
         for node in &hosted.watched {
-            self.liveness.release(*node);
+            self.release_peer(*node);
         }
         Some(*hosted.raft)
     }
@@ -173,6 +177,35 @@ impl Multi {
         }
     }
 
+    /// Reports when data last arrived from `node`, and when it last confirmed data of this node. A peer
+    /// does not time out while its data advances.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn note_traffic(&mut self, node: NodeId, received_ms: u64, delivered_ms: u64) {
+        self.liveness.note_traffic(node, received_ms, delivered_ms);
+    }
+
+    /// Sets the bytes of entries that all groups together may send to `node` until the next call. The
+    /// last append may exceed them.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn set_send_budget(&mut self, node: NodeId, bytes: usize) {
+        if self.liveness.is_tracked(node) {
+            self.budgets.set(node, bytes);
+        }
+    }
+
+    /// Returns true if a group has entries that wait for a send budget.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_send_budget(&self) -> bool {
+        self.budgets.has_waiting()
+    }
+
     /// Advances time and fires expired timers.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
@@ -199,7 +232,7 @@ impl Multi {
 
     /// Appends the effects of all inputs since the last flush, and any due heartbeats, to `output`.
     pub fn flush(&mut self, output: &mut Output) {
-        while let Some(group) = self.touched.pop_first() {
+        while let Some(group) = self.next_to_flush() {
             self.flush_group(group, output);
         }
         self.liveness.flush(self.now_ms, &mut output.heartbeats);
@@ -210,9 +243,16 @@ impl Multi {
         self.liveness.peers()
     }
 
+    fn next_to_flush(&mut self) -> Option<GroupId> {
+        self.touched.pop_first().or_else(|| self.budgets.next_turn())
+    }
+
     fn flush_group(&mut self, group: GroupId, output: &mut Output) {
         let Some(hosted) = self.groups.get_mut(&group) else { return };
-        hosted.raft.flush(&mut self.scratch);
+        if !hosted.raft.is_loading() {
+            self.budgets.release(group);
+        }
+        hosted.raft.flush_within(&mut self.budgets.of(group), &mut self.scratch);
         if self.scratch.iter().any(changes_peers) {
             self.watch_peers(group);
         }
@@ -277,10 +317,17 @@ impl Multi {
             }
             self.touched.insert(group);
         }
-        for node in hosted.watched.difference(&peers) {
-            self.liveness.release(*node);
+        let previous = std::mem::replace(&mut hosted.watched, peers.clone());
+        for node in previous.difference(&peers) {
+            self.release_peer(*node);
         }
-        hosted.watched = peers;
+    }
+
+    fn release_peer(&mut self, node: NodeId) {
+        self.liveness.release(node);
+        if !self.liveness.is_tracked(node) {
+            self.budgets.remove(node);
+        }
     }
 
     fn apply_changes(&mut self, changes: Vec<Change>) {

@@ -25,11 +25,12 @@ use std::sync::Arc;
 
 use crate::effect::Effect;
 use crate::entry::{Entry, EntryKind};
-use crate::ids::{HardState, Index, NodeId, Term};
+use crate::ids::{GroupId, HardState, Index, NodeId, Term};
 use crate::log::{Log, TermRun};
 use crate::membership::Membership;
 use crate::message::{Message, SnapshotMeta};
 use crate::node_set::NodeSet;
+use crate::send_budget::{GroupBudget, SendBudgets};
 use election::{Campaign, Candidate};
 use follower::Ack;
 use leader::Leader;
@@ -288,10 +289,15 @@ impl Raft {
     /// Appends the effects of all inputs since the last flush. Flushing once after many inputs
     /// batches their writes and messages.
     pub fn flush(&mut self, effects: &mut Vec<Effect>) {
+        self.flush_within(&mut SendBudgets::default().of(GroupId(0)), effects);
+    }
+
+    /// Like [`flush`](Self::flush), but sends only the entries that `budget` admits.
+    pub(crate) fn flush_within(&mut self, budget: &mut GroupBudget<'_>, effects: &mut Vec<Effect>) {
         if !self.poisoned {
             self.start_reads();
             self.flush_persist();
-            self.flush_appends();
+            self.flush_appends(budget);
             self.flush_ack();
             self.flush_transfer();
             self.flush_remote_reads();

@@ -14,6 +14,7 @@ use crate::log::Slice;
 use crate::message::{Append, Message, SnapshotOffer};
 use crate::mutants::{self, Mutant};
 use crate::progress::{Mode, Progress};
+use crate::send_budget::GroupBudget;
 
 impl Raft {
     /// Delivers the entries requested by [`Effect::Load`], starting at `from`. Pass an empty list
@@ -29,12 +30,17 @@ impl Raft {
         }
     }
 
-    pub(super) fn flush_appends(&mut self) {
+    /// Returns true while an [`Effect::Load`] is outstanding.
+    pub(crate) fn is_loading(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.loading.is_some())
+    }
+
+    pub(super) fn flush_appends(&mut self, budget: &mut GroupBudget<'_>) {
         let Role::Leader(leader) = &mut self.role else { return };
         let reachable = leader.peers.iter().filter(|(_, progress)| progress.reachable);
         let peers: Vec<NodeId> = reachable.map(|(node, _)| *node).collect();
         for peer in peers {
-            while self.send_next(peer) {}
+            while self.send_next(peer, budget) {}
         }
         if let Role::Leader(leader) = &mut self.role {
             leader.loaded = Vec::new();
@@ -42,7 +48,7 @@ impl Raft {
     }
 
     /// Sends the next append or snapshot offer, if any. Returns true if there may be more to send.
-    fn send_next(&mut self, to: NodeId) -> bool {
+    fn send_next(&mut self, to: NodeId, budget: &mut GroupBudget<'_>) -> bool {
         let commit = self.commit();
         let last = self.log.last();
         let config = self.config;
@@ -66,33 +72,37 @@ impl Raft {
         let needs_empty_append =
             progress.must_send || progress.sent_commit < commit.min(prev_index);
         let entries =
-            if has_entries { self.entries_for(to).unwrap_or_default() } else { Vec::new() };
+            if has_entries { self.entries_for(to, budget).unwrap_or_default() } else { Vec::new() };
         if entries.is_empty() && !needs_empty_append {
             return false;
         }
         let Role::Leader(leader) = &mut self.role else { return false };
         let Some(progress) = leader.peer(to) else { return false };
-        record_sent(progress, &entries, commit);
+        budget.spend(to, record_sent(progress, &entries, commit));
         let append = Append { term: self.hard_state.term, prev_index, prev_term, commit, entries };
         self.send(to, Message::Append(append));
         true
     }
 
-    /// Returns the next entries for a follower, or `None` if they are not in memory. Requests a
-    /// load if they are on disk.
-    fn entries_for(&mut self, to: NodeId) -> Option<Vec<Entry>> {
-        let max_bytes = self.config.max_append_bytes;
+    /// Returns the next entries for a follower, or `None` if they are not in memory or must wait for
+    /// the link. Requests a load if they are on disk.
+    fn entries_for(&mut self, to: NodeId, budget: &mut GroupBudget<'_>) -> Option<Vec<Entry>> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let next = leader.progress(to)?.next;
+        if leader.loaded.first().is_some_and(|entry| entry.index == next) {
+            return Some(leader.loaded.clone());
+        }
+        let max_bytes = budget.request(to)?.min(self.config.max_append_bytes);
         match self.log.slice(next, max_bytes) {
             Slice::Entries(entries) => Some(entries),
             Slice::Compacted => None,
             Slice::OnDisk => {
-                if leader.loaded.first().is_some_and(|entry| entry.index == next) {
-                    return Some(leader.loaded.clone());
-                }
                 if leader.loading.is_none() {
                     leader.loading = Some(next);
+                    // The host throttles the reads for a learner, which must not delay other groups.
+                    if self.memberships.current().is_voter(to) {
+                        budget.reserve(to, max_bytes);
+                    }
                     let through = self.log.durable();
                     self.effects.push(Effect::Load { from: next, through, max_bytes });
                 }
@@ -157,13 +167,16 @@ impl Raft {
     }
 }
 
-fn record_sent(progress: &mut Progress, entries: &[Entry], commit: Index) {
+/// Returns the size of the entries.
+fn record_sent(progress: &mut Progress, entries: &[Entry], commit: Index) -> usize {
     progress.must_send = false;
     progress.sent_commit = progress.sent_commit.max(commit);
     progress.paused = progress.mode == Mode::Probe;
-    let Some(last) = entries.last() else { return };
-    progress.in_flight.push(last.index, entries.iter().map(Entry::cost).sum());
+    let Some(last) = entries.last() else { return 0 };
+    let bytes = entries.iter().map(Entry::cost).sum();
+    progress.in_flight.push(last.index, bytes);
     if progress.mode == Mode::Replicate {
         progress.next = last.index.next();
     }
+    bytes
 }

@@ -24,6 +24,7 @@ mod positions;
 mod propose;
 mod read;
 mod report;
+mod slow_link;
 mod snapshot;
 mod spans;
 mod step_down;
@@ -66,6 +67,7 @@ pub(crate) use metrics::Lags;
 use positions::PeerEpochs;
 use propose::PendingProposals;
 use read::Reads;
+use slow_link::SlowLinkPolicy;
 use snapshot::ReceivedSnapshot;
 use spans::EntrySpans;
 use step_down::StepDownPolicy;
@@ -124,6 +126,7 @@ pub(crate) struct Driver {
     adopt: Adopt,
     max_command_bytes: usize,
     step_down: StepDownPolicy,
+    slow_link: SlowLinkPolicy,
     leaderless: LeaderlessGroups,
     lag: LagTracker,
     /// See [`Groups::isolate_until`](crate::Groups::isolate_until).
@@ -151,6 +154,7 @@ pub(crate) struct DriverParts {
     /// A leader steps down if its disk trails the majority by this long, and appended proposals
     /// fail after this long without a leader.
     pub(crate) disk_stall_timeout: Duration,
+    pub(crate) election_timeout: Duration,
     pub(crate) started: Instant,
 }
 
@@ -202,6 +206,7 @@ impl Driver {
             adopt: parts.adopt,
             max_command_bytes: parts.max_command_bytes,
             step_down: StepDownPolicy::new(parts.disk_stall_timeout),
+            slow_link: SlowLinkPolicy::new(parts.election_timeout),
             leaderless: LeaderlessGroups::new(parts.disk_stall_timeout),
             lag,
             is_isolated: false,
@@ -245,9 +250,12 @@ impl Driver {
                     let Ok(permit) = permit else { return };
                     permit.send(self.apply_backlog.pop().expect("the apply backlog is not empty"));
                 }
+                () = self.transport.link_advanced(), if self.multi.awaits_send_budget() => {}
                 () = &mut timer => {}
             }
-            self.driver_metrics.note_woken(wake, Instant::now());
+            let woken = Instant::now();
+            self.driver_metrics.note_woken(wake, woken);
+            self.slow_link.note_woken(wake, woken);
             if !inputs.is_empty() && !self.is_lone_proposal(&inputs) {
                 // Let other ready tasks enqueue their proposals, so that they share this batch.
                 // Otherwise a publish takes 12% more CPU time.
@@ -264,6 +272,7 @@ impl Driver {
             {
                 frames.push(frame);
             }
+            self.poll_links();
             self.multi.tick(self.now_ms());
             if let Some(token) = synced {
                 self.handle_durable(token);
@@ -275,6 +284,7 @@ impl Driver {
             self.dispatch_pending();
             self.step_down_if_needed();
             let now = Instant::now();
+            self.step_down_if_link_is_slow(now);
             self.compact_deferred(now);
             self.fail_leaderless_proposals(now);
             self.update_gauges(now);
@@ -289,6 +299,23 @@ impl Driver {
         matches!(inputs, [Input::Propose(_)])
             && self.pending.follows_single()
             && !self.disk.is_writing()
+    }
+
+    /// Passes the state of the links to the groups' flow control and to the failure detector.
+    fn poll_links(&mut self) {
+        let started = self.started;
+        let to_ms =
+            |time: Option<Instant>| time.map_or(0, |time| (time - started).as_millis() as u64);
+        self.transport.for_each_link(|node, budget, activity| {
+            self.multi.set_send_budget(node, budget);
+            if !self.is_isolated {
+                self.multi.note_traffic(
+                    node,
+                    to_ms(activity.received_at),
+                    to_ms(activity.delivered_at),
+                );
+            }
+        });
     }
 
     fn now_ms(&self) -> u64 {

@@ -199,6 +199,7 @@ impl Groups {
             metrics: raft_metrics.clone(),
             lags: lag_sender,
             disk_stall_timeout: disk_stall_timeout(&config),
+            election_timeout: Duration::from_millis(config.election_ms),
             started,
         });
         let alarm = PanicAlarm::new();
@@ -332,6 +333,16 @@ impl Groups {
         self.transport().is_connected(node)
     }
 
+    /// Returns true if this node's links are much slower than those between its peers. It then gives up
+    /// any leadership.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_behind_slow_link(&self) -> bool {
+        self.transport().is_slow()
+    }
+
     /// Returns the other nodes that this node connects to, with their peer URLs. It needs no quorum.
     #[must_use]
     pub fn peer_urls(&self) -> BTreeMap<NodeId, String> {
@@ -438,6 +449,7 @@ fn transport_config(config: &Config, node: NodeId, epoch: u64) -> TransportConfi
     TransportConfig {
         copy_bytes_per_second: config.copy_bytes_per_second,
         max_throttled_quorum_wait: Duration::from_millis(config.election_ms / 2),
+        receipt_interval: Duration::from_millis(config.election_ms / 5),
         trust: Arc::clone(&config.trust),
         ..TransportConfig::new(config.cluster_id, node, epoch)
     }

@@ -22,6 +22,8 @@ pub(crate) struct TransportConfig {
     pub(crate) connect_timeout: Duration,
     /// Interval at which an idle side of a stream sends a keepalive.
     pub(crate) keepalive: Duration,
+    /// Interval between the receipts of a stream on which few bytes arrive.
+    pub(crate) receipt_interval: Duration,
     /// A stream on which nothing arrives for this long is closed.
     pub(crate) idle_timeout: Duration,
     /// Initial reconnect backoff. It doubles after each failure.
@@ -52,6 +54,7 @@ impl TransportConfig {
             frame_bytes: 1 << 20,
             connect_timeout: Duration::from_secs(2),
             keepalive: Duration::from_secs(1),
+            receipt_interval: Duration::from_millis(200),
             idle_timeout: Duration::from_secs(5),
             backoff_first: Duration::from_millis(10),
             backoff_max: Duration::from_secs(1),

@@ -1,13 +1,12 @@
 //! The outbound stream to one peer, with reconnection.
 //!
 //! A POST with an endless body carries the frames. In the response body the receiver sends
-//! keepalives and, at the end, the reason for closing the stream.
+//! keepalives, receipts and, at the end, the reason for closing the stream.
 
 use std::convert::Infallible;
 use std::error::Error;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use api::problem::ProblemDetails;
 use bytes::{Bytes, BytesMut};
@@ -25,6 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::backoff::Backoff;
 use super::frame::{Incoming, PeerFrame};
 use super::peers::{Peer, Shared};
+use super::receipt::{RECEIPTS, Receipt};
 use super::timeout::pause_tolerant_timeout;
 use super::watermarks::{Conflict, Watermarks};
 use super::wire::{self, Hello};
@@ -144,10 +144,43 @@ impl Link {
         tracing::info!(peer = %node, url, "connected to peer");
         self.peer.metrics.connected.set(1.0);
         self.peer.metrics.connects.inc();
+        let connection = self.peer.outbox.connect();
+        if stream.has_receipts {
+            self.peer.meter.lock().open(connection);
+        }
         // This fails only if the connection has already closed.
-        let _ = stream.start.send(self.peer.outbox.connect());
+        let _ = stream.start.send(connection);
         self.notify(Incoming::Connected { node }).await;
-        read_until_closed(stream.response, self.shared.config.idle_timeout).await
+        self.read_until_closed(stream.response).await
+    }
+
+    /// Reads the lines of the response until it ends, and returns the reason, which is the last one.
+    async fn read_until_closed(&self, mut response: IncomingBody) -> LinkError {
+        let mut line = Vec::new();
+        loop {
+            let next = pause_tolerant_timeout(self.shared.config.idle_timeout, response.frame());
+            let data = match next.await {
+                None => return LinkError::IdleTimeout,
+                Some(Some(Err(error))) => return LinkError::Http(error),
+                Some(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+                Some(None) => {
+                    let reason = String::from_utf8_lossy(line.trim_ascii()).into_owned();
+                    return LinkError::Ended { reason };
+                }
+            };
+            for part in data.split_inclusive(|byte| *byte == b'\n') {
+                if line.ends_with(b"\n") {
+                    line.clear();
+                }
+                line.extend_from_slice(&part[..part.len().min(DETAIL_MAX - line.len())]);
+                if line.ends_with(b"\n")
+                    && let Some(receipt) = Receipt::decode(&line)
+                {
+                    self.peer.meter.lock().note_receipt(receipt);
+                    self.shared.link_advanced.notify_one();
+                }
+            }
+        }
     }
 
     async fn open(&self, url: &str) -> Result<OpenStream, LinkError> {
@@ -159,6 +192,7 @@ impl Link {
         let request = Request::post(STREAM)
             .header(header::HOST, address.authority())
             .header(header::CONTENT_TYPE, "application/octet-stream")
+            .header(RECEIPTS, "1")
             .body(StreamBody::new(self.frames(accepted)))
             .map_err(|_| DialError::InvalidUrl { url: url.to_owned() })?;
         let response = timeout(limit, connection.sender.send_request(request));
@@ -169,7 +203,13 @@ impl Link {
                 timeout(limit, read_detail(response.into_body())).await.unwrap_or_default();
             return Err(LinkError::Status { status, detail });
         }
-        Ok(OpenStream { _connection: connection.task, start, response: response.into_body() })
+        let has_receipts = response.headers().contains_key(RECEIPTS);
+        Ok(OpenStream {
+            _connection: connection.task,
+            start,
+            has_receipts,
+            response: response.into_body(),
+        })
     }
 
     /// Returns the request body: the hello frame and, once the peer has accepted it, the outbox's
@@ -188,20 +228,13 @@ impl Link {
             url: self.shared.own_url.load().to_string(),
             origin: self.shared.watermarks.origin(),
         };
-        let keepalive = config.keepalive;
-        let frame_bytes = config.frame_bytes;
         let peer = self.peer.clone();
-        let watermarks = self.shared.watermarks.clone();
+        let shared = self.shared.clone();
         let frames = stream::once(accepted).flat_map(move |connection| {
-            let state = (peer.clone(), watermarks.clone(), connection.ok());
-            stream::unfold(state, move |(peer, watermarks, connection)| async move {
-                let connection = connection?;
-                let next = timeout(keepalive, peer.outbox.take(connection, frame_bytes));
-                let bytes = match next.await {
-                    Ok(frame) => encode(&peer, frame?, &watermarks),
-                    Err(_elapsed) => encode_keepalive(&watermarks),
-                };
-                Some((bytes, (peer, watermarks, Some(connection))))
+            let connection = connection.ok();
+            stream::unfold((shared.clone(), peer.clone()), move |(shared, peer)| async move {
+                let bytes = next_frame(&shared, &peer, connection?).await?;
+                Some((bytes, (shared, peer)))
             })
         });
         let hello = stream::once(std::future::ready(hello.encode()));
@@ -211,6 +244,7 @@ impl Link {
     /// Marks the peer as disconnected. Returns true if it was connected.
     async fn disconnect(&self) -> bool {
         let (was_connected, lost) = self.peer.outbox.disconnect();
+        self.peer.meter.lock().close();
         self.peer.metrics.connected.set(0.0);
         self.peer.metrics.dropped_messages.add(lost.dropped);
         if was_connected {
@@ -247,7 +281,24 @@ struct OpenStream {
     _connection: AbortOnDropHandle<()>,
     /// Starts the flow of frames for the given connection number.
     start: oneshot::Sender<u64>,
+    has_receipts: bool,
     response: IncomingBody,
+}
+
+/// Returns the next encoded frame or keepalive, or `None` once `connection` is no longer current.
+async fn next_frame(shared: &Shared, peer: &Peer, connection: u64) -> Option<Bytes> {
+    let next = peer.outbox.take(connection, shared.config.frame_bytes);
+    let mut entry_bytes = 0;
+    let bytes = match timeout(shared.config.keepalive, next).await {
+        Ok(frame) => {
+            let frame = frame?;
+            entry_bytes = frame.entry_bytes();
+            encode(peer, frame, &shared.watermarks)
+        }
+        Err(_elapsed) => encode_keepalive(&shared.watermarks),
+    };
+    peer.meter.lock().note_written(connection, bytes.len(), entry_bytes);
+    Some(bytes)
 }
 
 /// Two followers exchange nothing but keepalives, so these carry the watermark too. Otherwise only
@@ -271,25 +322,6 @@ fn encode(peer: &Peer, mut frame: PeerFrame, watermarks: &Watermarks) -> Bytes {
     peer.metrics.sent_messages.add(messages as u64);
     peer.metrics.sent_bytes.add(bytes.len() as u64);
     bytes.freeze()
-}
-
-/// Reads the response until it ends, and returns the reason.
-async fn read_until_closed(mut response: IncomingBody, idle_timeout: Duration) -> LinkError {
-    let mut reason = Vec::new();
-    loop {
-        match pause_tolerant_timeout(idle_timeout, response.frame()).await {
-            None => return LinkError::IdleTimeout,
-            Some(Some(Err(error))) => return LinkError::Http(error),
-            Some(Some(Ok(frame))) => {
-                let data = frame.into_data().unwrap_or_default();
-                let text = data.trim_ascii();
-                reason.extend_from_slice(&text[..text.len().min(DETAIL_MAX - reason.len())]);
-            }
-            Some(None) => {
-                return LinkError::Ended { reason: String::from_utf8_lossy(&reason).into_owned() };
-            }
-        }
-    }
 }
 
 /// Reads the detail of an error response, for the log.

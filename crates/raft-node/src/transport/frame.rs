@@ -1,7 +1,7 @@
 //! Frames and connection events, as the driver sees them.
 
 use bytes::Bytes;
-use consensus::{GroupId, Heartbeat, Index, Message, NodeId, Term};
+use consensus::{Entry, GroupId, Heartbeat, Index, Message, NodeId, Term};
 use telemetry::trace::TraceContext;
 
 /// A batch of messages of all groups for one peer.
@@ -114,6 +114,14 @@ pub(super) fn cost((_, message): &(GroupId, Message)) -> usize {
     message.cost() + membership
 }
 
+/// Returns the size of the entries in a message.
+pub(super) fn entry_bytes((_, message): &(GroupId, Message)) -> usize {
+    match message {
+        Message::Append(append) => append.entries.iter().map(Entry::cost).sum(),
+        _ => 0,
+    }
+}
+
 impl Forward {
     /// Returns the size for frame and outbox limits.
     pub(super) fn cost(&self) -> usize {
@@ -132,6 +140,10 @@ impl PeerFrame {
         let messages: usize = self.messages.iter().map(cost).sum();
         let forwards: usize = self.forwards.iter().map(Forward::cost).sum();
         messages + forwards + self.replies.len() * ForwardReply::COST
+    }
+
+    pub(super) fn entry_bytes(&self) -> usize {
+        self.messages.iter().map(entry_bytes).sum()
     }
 
     /// Returns the number of messages, forwards and replies.

@@ -9,21 +9,25 @@ use api::problem::Code;
 use bytes::Bytes;
 use consensus::NodeId;
 use futures_util::stream;
-use http::Response;
+use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use runtime::Spawn as _;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::frame::Incoming;
 use super::metrics::PeerMetrics;
 use super::peers::Shared;
+use super::receipt::{RECEIPT_BYTES, RECEIPTS, Receipt};
 use super::respond::{BodyError, PeerBody, problem};
 use super::timeout::pause_tolerant_timeout;
 use super::watermarks::{Conflict, Watermark};
 use super::wire::{DecodeError, Decoder, FRAME_MAX, HELLO_MAX, Hello, Received, VERSION};
+
+/// Fewer bytes between two receipts may be keepalives, which do not show that the sender's driver runs.
+const MIN_DATA_BYTES: u64 = 512;
 
 /// The number of the next inbound stream.
 static STREAMS: AtomicU64 = AtomicU64::new(1);
@@ -47,8 +51,13 @@ enum StreamError {
 
 /// Accepts a stream from a peer and spawns a task that reads it. The response body stays open until
 /// the stream ends.
-pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<PeerBody> {
-    let mut frames = FrameReader { body, decoder: Decoder::new(HELLO_MAX), metrics: None };
+pub(super) async fn accept(
+    shared: Arc<Shared>,
+    headers: &HeaderMap,
+    body: PeerBody,
+) -> Response<PeerBody> {
+    let mut frames =
+        FrameReader { body, decoder: Decoder::new(HELLO_MAX), metrics: None, arrivals: None };
     let first =
         timeout(shared.config.connect_timeout, frames.next(shared.config.idle_timeout)).await;
     let hello = match first {
@@ -72,6 +81,15 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
     shared.overrides().note_advertised(hello.from, &hello.url);
     frames.decoder.set_max_frame_bytes(FRAME_MAX);
     frames.metrics = Some(shared.metrics.peer(hello.from));
+    let (receipt_sender, receipts) = watch::channel(Receipt::default());
+    frames.arrivals = Some(Arrivals {
+        shared: shared.clone(),
+        from: hello.from,
+        receipts: headers.contains_key(RECEIPTS).then_some(receipt_sender),
+        received: 0,
+        confirmed: 0,
+        receipt_due: Instant::now(),
+    });
     let (close_reason, ended) = oneshot::channel();
     let keepalive = shared.config.keepalive;
     let number = STREAMS.fetch_add(1, Ordering::Relaxed);
@@ -85,7 +103,9 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
         // The peer may have closed the response already.
         let _ = close_reason.send(error.to_string());
     });
-    Response::new(response_body(keepalive, ended))
+    let mut response = Response::new(response_body(keepalive, receipts, ended));
+    response.headers_mut().insert(RECEIPTS, HeaderValue::from_static("1"));
+    response
 }
 
 /// Validates a hello frame. The error is the reason for the rejection.
@@ -149,15 +169,23 @@ fn check_watermark(shared: &Shared, hello: &Hello) -> Result<(), String> {
         .to_owned())
 }
 
-/// Returns the response body: a newline as keepalive while the stream lasts, then the close reason.
-fn response_body(keepalive: Duration, ended: oneshot::Receiver<String>) -> PeerBody {
-    let chunks = stream::unfold(Some(ended), move |ended| async move {
-        let mut ended = ended?;
+/// Returns the response body: receipts or a newline as keepalive while the stream lasts, then the close
+/// reason.
+fn response_body(
+    keepalive: Duration,
+    receipts: watch::Receiver<Receipt>,
+    ended: oneshot::Receiver<String>,
+) -> PeerBody {
+    let chunks = stream::unfold(Some((receipts, ended)), move |state| async move {
+        let (mut receipts, mut ended) = state?;
         let data = |text: String| Ok::<_, BodyError>(Frame::data(Bytes::from(text)));
-        match timeout(keepalive, &mut ended).await {
-            Err(_elapsed) => Some((data("\n".to_owned()), Some(ended))),
-            Ok(reason) => Some((data(reason.unwrap_or_default() + "\n"), None)),
-        }
+        let line = tokio::select! {
+            biased;
+            reason = &mut ended => return Some((data(reason.unwrap_or_default() + "\n"), None)),
+            Ok(()) = receipts.changed() => receipts.borrow_and_update().encode(),
+            () = sleep(keepalive) => "\n".to_owned(),
+        };
+        Some((data(line), Some((receipts, ended))))
     });
     BodyExt::boxed_unsync(StreamBody::new(chunks))
 }
@@ -224,12 +252,49 @@ impl InboundStream {
     }
 }
 
+/// Reports the progress of an inbound stream to the failure detector and to the sender.
+struct Arrivals {
+    shared: Arc<Shared>,
+    from: NodeId,
+    /// `None` if the sender's release does not read receipts.
+    receipts: Option<watch::Sender<Receipt>>,
+    received: u64,
+    /// The bytes that the last receipt covers.
+    confirmed: u64,
+    receipt_due: Instant,
+}
+
+impl Arrivals {
+    fn note(&mut self, bytes: usize) {
+        let now = Instant::now();
+        self.received += bytes as u64;
+        let unconfirmed = self.received - self.confirmed;
+        if now < self.receipt_due && unconfirmed < RECEIPT_BYTES {
+            return;
+        }
+        self.confirmed = self.received;
+        self.receipt_due = now + self.shared.config.receipt_interval;
+        let mut receipt = Receipt { received: self.received, ..Receipt::default() };
+        if let Some(peer) = self.shared.peer(self.from) {
+            let mut meter = peer.meter.lock();
+            receipt.report = meter.own_report;
+            if unconfirmed >= MIN_DATA_BYTES {
+                meter.note_received(now);
+            }
+        }
+        if let Some(receipts) = &self.receipts {
+            receipts.send_replace(receipt);
+        }
+    }
+}
+
 /// Decodes frames from a request body.
 struct FrameReader {
     body: PeerBody,
     decoder: Decoder,
     /// Set once the sender is known.
     metrics: Option<PeerMetrics>,
+    arrivals: Option<Arrivals>,
 }
 
 impl FrameReader {
@@ -247,6 +312,9 @@ impl FrameReader {
                     let data = frame.into_data().unwrap_or_default();
                     if let Some(metrics) = &self.metrics {
                         metrics.received_bytes.add(data.len() as u64);
+                    }
+                    if let Some(arrivals) = &mut self.arrivals {
+                        arrivals.note(data.len());
                     }
                     self.decoder.extend(&data);
                 }

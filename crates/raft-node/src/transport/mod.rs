@@ -11,7 +11,7 @@
 //!
 //! **Invariant:** the driver never waits for a peer. Backpressure ends at the sender's outbox: a
 //! full inbox stops reading, the outbox fills, and the sender drops messages. This rules out
-//! deadlock.
+//! deadlock. Entries rarely get that far, because the driver sends only what the [`meter`] admits.
 //! **Invariant:** frames on one stream arrive in order. When a stream ends, frames in flight may be
 //! lost, which Raft tolerates.
 //! **Invariant:** a forward that is reported as unsent never left this node.
@@ -25,12 +25,14 @@ mod fetch;
 mod frame;
 pub(crate) mod history;
 mod inbound;
+mod meter;
 mod metrics;
 mod open_snapshots;
 mod outbox;
 mod overrides;
 mod peers;
 mod priority;
+mod receipt;
 pub(crate) mod replicas;
 mod respond;
 mod service;
@@ -62,7 +64,9 @@ pub(crate) use entries::{
 };
 pub(crate) use fetch::FetchError;
 pub(crate) use frame::{Forward, ForwardOutcome, ForwardReply, Incoming, Mark, PeerFrame};
+pub(crate) use meter::LinkQuality;
 pub(crate) use priority::{CopyPriorities, Priority};
+pub(crate) use receipt::{Load, PeerReport};
 pub use respond::{BodyError, PeerBody};
 pub(crate) use respond::{json, problem};
 pub(crate) use service::JsonHandler;
@@ -119,6 +123,8 @@ impl Transport {
             stop: host.stop.clone(),
             metrics: Metrics::new(&host.metrics),
             peers: Default::default(),
+            link_advanced: Notify::new(),
+            is_slow: false.into(),
             inbound: Mutex::default(),
             mismatches: Mutex::default(),
             snapshots: host.snapshots.clone(),
@@ -277,6 +283,7 @@ impl Transport {
         Peer {
             node,
             outbox: Outbox::new(self.shared.config.outbox_bytes),
+            meter: Mutex::default(),
             url: watch::Sender::new(url),
             retry: Notify::new(),
             stop: CancellationToken::new(),

@@ -46,6 +46,8 @@ struct Queues {
     marks: Vec<Mark>,
     /// The total size of messages, forwards and replies.
     bytes: usize,
+    /// The size of the entries in `messages`.
+    entry_bytes: usize,
     forwards_first: bool,
 }
 
@@ -94,6 +96,7 @@ impl Outbox {
                 rejected.dropped += 1;
             } else if queues.bytes + cost <= max {
                 queues.bytes += cost;
+                queues.entry_bytes += frame::entry_bytes(&message);
                 queues.messages.push_back(message);
             } else {
                 rejected.dropped += 1;
@@ -165,6 +168,7 @@ impl Outbox {
             take_some(forwards, Forward::cost, remaining, &mut frame.forwards);
         }
         queues.bytes -= frame.cost();
+        queues.entry_bytes -= frame.entry_bytes();
         Some(frame)
     }
 
@@ -188,6 +192,11 @@ impl Outbox {
         (was_connected, Rejected { unsent, dropped, is_unconnected: true, ..Rejected::default() })
     }
 
+    /// Returns the size of the queued entries.
+    pub(super) fn entry_bytes(&self) -> usize {
+        self.queues.lock().entry_bytes
+    }
+
     pub(super) fn is_connected(&self) -> bool {
         self.queues.lock().is_connected
     }
@@ -199,7 +208,10 @@ impl Queues {
         let mut dropped = 0;
         while self.bytes > max {
             let cost = match self.messages.pop_front() {
-                Some(message) => frame::cost(&message),
+                Some(message) => {
+                    self.entry_bytes -= frame::entry_bytes(&message);
+                    frame::cost(&message)
+                }
                 None if self.replies.pop_front().is_some() => ForwardReply::COST,
                 None => break,
             };

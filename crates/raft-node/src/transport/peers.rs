@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use consensus::NodeId;
@@ -15,6 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use super::config::TransportConfig;
 use super::frame::Incoming;
+use super::meter::LinkMeter;
 use super::metrics::{Metrics, PeerMetrics};
 use super::open_snapshots::OpenSnapshots;
 use super::outbox::Outbox;
@@ -30,6 +32,10 @@ pub(super) struct Shared {
     pub(super) stop: CancellationToken,
     pub(super) metrics: Metrics,
     pub(super) peers: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
+    /// Wakes the driver when a link may accept more entries.
+    pub(super) link_advanced: Notify,
+    /// This node is behind a slow link.
+    pub(super) is_slow: AtomicBool,
     /// Streams that peers have opened, by sender.
     pub(super) inbound: Mutex<BTreeMap<NodeId, Inbound>>,
     /// The last logged rejection of each sender.
@@ -61,6 +67,7 @@ const MISMATCHES_MAX: usize = 64;
 pub(super) struct Peer {
     pub(super) node: NodeId,
     pub(super) outbox: Outbox,
+    pub(super) meter: Mutex<LinkMeter>,
     pub(super) url: watch::Sender<String>,
     /// Cuts the reconnect backoff short.
     pub(super) retry: Notify,

@@ -70,7 +70,7 @@ impl PeerService {
                 return not_allowed("POST");
             }
             let body = body.map_err(Into::into).boxed_unsync();
-            return inbound::accept(self.shared.clone(), body).await;
+            return inbound::accept(self.shared.clone(), &head.headers, body).await;
         }
         if path == IDENTITY {
             return if is_get {
