@@ -196,6 +196,7 @@ impl PeerOps {
             kafka_listeners: self.router.peers.own_kafka_listeners().cloned().unwrap_or_default(),
             reachable: self.router.reachable_brokers(),
             is_impaired: wal.disk_full
+                || self.router.node.groups.is_behind_slow_link()
                 || !self.router.peers.broken_links().is_empty()
                 || wal.last_fsync > self.router.election_timeout
                 || self.router.node.progress.is_stalled_by(chassis::progress::Cause::Disk),

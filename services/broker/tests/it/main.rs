@@ -52,6 +52,7 @@ mod restart;
 mod safe_to_stop;
 mod server;
 mod simulated_disk;
+mod slow_links;
 mod sqs;
 mod sqs_fifo;
 mod sqs_parameters;
