@@ -528,8 +528,10 @@ impl Driver {
     pub(super) fn handle_stream_ended(&mut self, member: MemberId, session: u64) {
         let Some(primary) = self.core.primary() else { return };
         primary.disconnected(member, session);
-        if self.as_primary.streams.get(&member).is_some_and(|stream| stream.session == session) {
-            self.as_primary.streams.remove(&member);
+        if self.as_primary.streams.get(&member).is_some_and(|stream| stream.session == session)
+            && let Some(stream) = self.as_primary.streams.remove(&member)
+        {
+            self.retain_backlog(stream.needs);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use replication::Index;
 
@@ -17,6 +18,9 @@ const STEPS: u64 = 64;
 
 /// Size of the log that is retained while disk space is tight.
 const TIGHT_RETENTION_BYTES: u64 = 8 * 1024 * 1024;
+
+/// Time for which the log stays pinned for a lagging member whose stream has ended.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Size and age of the log at its possible compaction points.
 pub(super) struct LogGrowth {
@@ -143,6 +147,15 @@ impl Driver {
     pub(super) fn save_growth(&mut self) {
         if let Some(points) = self.maintenance.growth.take_update(self.time.local_ms()) {
             self.stored_growth.send_replace(points);
+        }
+    }
+
+    /// Keeps the entries after `needed` for a member that has just disconnected, if only its stream
+    /// has retained them. A short interruption would otherwise turn a long backlog into a full resync.
+    pub(super) fn retain_backlog(&self, needed: Index) {
+        let unretained = self.maintenance.growth.beyond(self.config.store.log_retention_bytes);
+        if unretained >= Some(needed) && needed >= self.maintenance.first {
+            drop(self.pins.pin(needed).lingering(RECONNECT_TIMEOUT));
         }
     }
 

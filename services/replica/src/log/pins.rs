@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use chassis::clock::Clock;
 use mutex::Mutex;
 use replication::Index;
+use replication::slots::SlotSet;
 
 /// Maximum number of pins. Further pins have no effect.
 const READERS_MAX: usize = 100_000;
@@ -19,6 +20,9 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The same on a node that is not the primary, and therefore gets no further requests.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Time for which the log stays pinned for the receiver of an interrupted resync or slot move.
+pub(crate) const RESUME_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The set of all pins. Clones share it.
 #[derive(Clone)]
@@ -32,10 +36,12 @@ struct PinTable {
     last_id: u64,
     pins: BTreeMap<u64, PinState>,
     /// The pins of continuous backups, by the holder in their cursor.
-    archives: BTreeMap<u64, ArchivePin>,
+    archives: BTreeMap<u64, ExpiringPin>,
+    /// The pins of slot moves. Their sets of slots are disjoint.
+    exports: Vec<(SlotSet, ExpiringPin)>,
 }
 
-struct ArchivePin {
+struct ExpiringPin {
     after: Index,
     until: Instant,
 }
@@ -73,7 +79,7 @@ impl LogPins {
     pub(crate) fn renew_archive(&self, holder: u64, after: Index) {
         let until = self.clock.now() + ARCHIVE_TIMEOUT;
         let archives = &mut self.readers.lock().archives;
-        archives.insert(holder, ArchivePin { after, until });
+        archives.insert(holder, ExpiringPin { after, until });
         if archives.len() > ARCHIVES_MAX
             && let Some((&oldest, _)) = archives.iter().min_by_key(|(_, pin)| pin.until)
         {
@@ -87,6 +93,19 @@ impl LogPins {
         for pin in self.readers.lock().archives.values_mut() {
             pin.until = pin.until.min(until);
         }
+    }
+
+    /// Creates or moves the pin of the move of `slots`, which expires unless it is renewed.
+    pub(crate) fn renew_export(&self, slots: SlotSet, after: Index) {
+        let until = self.clock.now() + RESUME_TIMEOUT;
+        let exports = &mut self.readers.lock().exports;
+        exports.retain(|(other, _)| *other != slots && other.intersection(&slots).is_empty());
+        exports.push((slots, ExpiringPin { after, until }));
+    }
+
+    /// Releases the pins of the moves whose slots are no longer among the `owned` ones.
+    pub(crate) fn release_finished_exports(&self, owned: &SlotSet) {
+        self.readers.lock().exports.retain(|(slots, _)| owned.has_all(slots));
     }
 
     fn add(&self, after: Index, follower: Option<Arc<str>>) -> LogPin {
@@ -105,8 +124,10 @@ impl LogPins {
         let mut readers = self.readers.lock();
         readers.pins.retain(|_, pin| pin.until.is_none_or(|until| now < until));
         readers.archives.retain(|_, pin| now < pin.until);
+        readers.exports.retain(|(_, pin)| now < pin.until);
+        let exports = readers.exports.iter().map(|(_, pin)| pin.after);
         let archives = readers.archives.values().map(|pin| pin.after);
-        readers.pins.values().map(|pin| pin.after).chain(archives).min()
+        readers.pins.values().map(|pin| pin.after).chain(archives).chain(exports).min()
     }
 
     /// Returns the non-member followers and the last index of each.
@@ -175,6 +196,22 @@ mod tests {
         assert_eq!(pins.slowest(), Some(Index(3)));
         clock.advance(FORMER_PRIMARY_TIMEOUT / 2);
         assert_eq!(pins.slowest(), Some(Index(9)));
+    }
+
+    #[test]
+    fn export_pin_outlasts_absent_receiver_and_ends_with_move() {
+        let clock = Clock::manual(0);
+        let pins = LogPins::new(clock.clone());
+        let slots = |text: &str| text.parse::<SlotSet>().unwrap();
+        pins.renew_export(slots("0-9"), Index(3));
+        pins.renew_export(slots("0-9"), Index(5));
+        pins.renew_export(slots("10-19"), Index(7));
+        clock.advance(Duration::from_secs(11 * 60));
+        assert_eq!(pins.slowest(), Some(Index(5)));
+        pins.release_finished_exports(&slots("10-1023"));
+        assert_eq!(pins.slowest(), Some(Index(7)));
+        clock.advance(RESUME_TIMEOUT);
+        assert_eq!(pins.slowest(), None);
     }
 
     #[test]

@@ -37,10 +37,6 @@ const SLICE_FRAMES: u32 = 32;
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 /// Time to wait for this node to reach the requested position.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which the log stays pinned after an export of records.
-const FULL_EXPORT_PIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for which the log stays pinned between requests for changes.
-const CHANGES_PIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request from the destination group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -140,7 +136,7 @@ async fn changes(
     origin: Origin,
     after: Position,
 ) -> Result<ExportFrame, PeerError> {
-    let _log_pin = replica.shared.pins.pin(after.index).lingering(CHANGES_PIN_TIMEOUT);
+    replica.shared.pins.renew_export(*slots, after.index);
     let now = replica.shared.clock.now();
     if !reach(replica, after).await? {
         return Ok(ExportFrame::Broken);
@@ -252,7 +248,10 @@ async fn records(
     }
     let commit = replica.view().commit;
     let needed = not_before.map_or(commit, |position| position.index);
-    let _log_pin = replica.shared.pins.pin(needed).lingering(FULL_EXPORT_PIN_TIMEOUT);
+    replica.shared.pins.renew_export(request.slots, needed);
+    // On a slow link, one response can outlast the pin of the move.
+    let _log_pin = replica.shared.pins.pin(needed);
+    let slots = request.slots;
     if !replica.wait_applied(commit, replica.deadline_or_default(None)).await {
         return Err(PeerError::SlowDisk);
     }
@@ -262,7 +261,9 @@ async fn records(
         let snapshot = engine.snapshot()?;
         read(&*snapshot, engine.live_bytes(), &request, origin, &frames)
     };
-    Ok(blocking::run("export_records", export).await?)
+    let last = blocking::run("export_records", export).await?;
+    replica.shared.pins.renew_export(slots, needed);
+    Ok(last)
 }
 
 /// Sends all frames of the requested records but the last, which it returns.

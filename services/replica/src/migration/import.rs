@@ -15,13 +15,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
 use chassis::copy_progress::{CopyHandle, CopyKind, CopySubject};
-use client::http::{Path, Streaming};
+use client::http::Path;
 use http::Method;
 use replication::command::{Mutation, Record};
 use replication::slots::{Arrival, Migration, MigrationStep, Table};
-use replication::{Epoch, Position, wire};
+use replication::{Epoch, Position};
 use resilience::retry::Repeat;
 
 use super::checkpoint::{Checkpoint, PartialImport};
@@ -29,6 +28,7 @@ use super::error::{MoveError, Result};
 use super::export::{
     EXPORT, ExportFrame, ExportRequest, SliceContinuation, SliceFrame, SliceRequest,
 };
+use super::export_stream::ExportStream;
 use super::propose::{COMMAND_TIMEOUT, propose};
 use super::sweep::sweep;
 use crate::driver::SlotCommand;
@@ -49,6 +49,10 @@ const MAX_COUNTED_FENCES: u32 = 16;
 const FENCE_LAG_ENTRIES: u64 = 1_000;
 /// The same limit in bytes. A larger rest might outlast the fence in every attempt.
 const FENCE_LAG_BYTES: u64 = 2 * 1024 * 1024;
+/// A round of changes that takes longer postpones the fence, because more writes have arrived during it.
+const SLOW_ROUND: Duration = Duration::from_millis(500);
+/// Limits those postponements, since the rounds do not get shorter on every link.
+const MAX_SLOW_ROUNDS: u32 = 8;
 /// Idle timeout of an export stream.
 const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -214,28 +218,36 @@ impl<'a> Importer<'a> {
             Some(imported_through) => imported_through,
             None => self.copy_records().await?,
         };
+        let clock = &self.replica.shared.clock;
+        let mut slow_rounds = 0;
         loop {
+            let started = clock.now();
             let changes = self.fetch_changes(imported_through).await?;
+            let has_records = !changes.records.is_empty();
             let at = changes.at;
             let is_caught_up = match through {
                 Some(through) => at.index >= through.index,
                 None => changes.allow_short_fence(imported_through),
             };
-            if is_caught_up || !changes.records.is_empty() {
+            // The next request releases the source's log up to `at`, so a restart must resume there.
+            if is_caught_up || at != imported_through {
                 self.store(changes.records, &Checkpoint::Complete(at)).await?;
             }
             imported_through = at;
             self.imported_through = Some(imported_through);
             if is_caught_up {
-                return Ok(imported_through);
+                let is_slow = has_records && clock.now() - started > SLOW_ROUND;
+                if through.is_some() || !is_slow || slow_rounds == MAX_SLOW_ROUNDS {
+                    return Ok(imported_through);
+                }
+                slow_rounds += 1;
             }
             self.check_not_cancelled()?;
         }
     }
 
     async fn fetch_changes(&mut self, after: Position) -> Result<Changes> {
-        let mut stream = self.export(Some(after), None).await?;
-        match next_frame(&mut stream, &mut BytesMut::new()).await? {
+        match self.export(Some(after), None).await?.next().await? {
             ExportFrame::Through { records, at, left } => {
                 Ok(Changes { records, at, entries_left: left })
             }
@@ -289,10 +301,9 @@ impl<'a> Importer<'a> {
             not_before: partial.changes_through,
         });
         let mut stream = self.export(None, Some(slice)).await?;
-        let mut buffer = BytesMut::new();
         loop {
             self.check_not_cancelled()?;
-            let frame = match next_frame(&mut stream, &mut buffer).await? {
+            let frame = match stream.next().await? {
                 ExportFrame::Slice(frame) => frame,
                 // A source with release 0.2.0 sends all records from one snapshot.
                 ExportFrame::Records(records) if partial.is_none() => {
@@ -342,26 +353,34 @@ impl<'a> Importer<'a> {
         Ok(Checkpoint::Partial(partial))
     }
 
-    /// Starts an export at the first node of the source group that accepts the request.
+    /// Starts an export at the first node of the source group that can serve it. The response is
+    /// [`ExportFrame::Broken`] only if no node can, because just one of them may have pinned its log.
     async fn export(
         &self,
         after: Option<Position>,
         slice: Option<SliceRequest>,
-    ) -> Result<Streaming> {
+    ) -> Result<ExportStream> {
         let groups = self.groups;
         let Arrival { from, slots, .. } = self.migration.arrival();
         let group = groups.get(from).ok_or_else(|| GroupError::NoGroup(from.clone()))?;
         let request = ExportRequest { slots: *slots, after, slice };
         let mut cause = String::new();
+        let mut broken = None;
         for (_, client) in groups.nodes(group) {
             let call = client.call(Method::POST, Path::encoded(EXPORT));
             let call = call.json(&request).timeout(EXPORT_IDLE_TIMEOUT);
             match call.repeat(Repeat::Unsafe).stream().await {
-                Ok(stream) => return Ok(stream.idle_timeout(EXPORT_IDLE_TIMEOUT)),
+                Ok(body) => {
+                    let stream = ExportStream::open(body.idle_timeout(EXPORT_IDLE_TIMEOUT)).await?;
+                    if !stream.is_broken() {
+                        return Ok(stream);
+                    }
+                    broken = Some(stream);
+                }
                 Err(error) => cause = error.to_string(),
             }
         }
-        Err(MoveError::Unreachable { group: from.clone(), cause })
+        broken.ok_or_else(|| MoveError::Unreachable { group: from.clone(), cause })
     }
 
     /// Logs records together with the checkpoint that they reach.
@@ -416,16 +435,4 @@ impl Changes {
 
 fn size_of_records(records: &[Mutation]) -> u64 {
     records.iter().map(|(key, record)| copied_bytes(key, record.as_ref())).sum()
-}
-
-async fn next_frame(stream: &mut Streaming, buffer: &mut BytesMut) -> Result<ExportFrame> {
-    loop {
-        match wire::decode(buffer)? {
-            Some(ExportFrame::Unmovable(key)) => return Err(MoveError::Unmovable(key)),
-            Some(exported) => return Ok(exported),
-            None => (),
-        }
-        let chunk = stream.chunk().await?.ok_or(MoveError::Truncated)?;
-        buffer.extend_from_slice(&chunk);
-    }
 }

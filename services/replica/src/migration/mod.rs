@@ -7,6 +7,7 @@
 mod checkpoint;
 mod error;
 pub(crate) mod export;
+mod export_stream;
 mod import;
 pub(crate) mod maintenance;
 mod propose;

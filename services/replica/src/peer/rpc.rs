@@ -17,10 +17,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::Process;
 use super::connect::PeerConnector;
 use super::pause::retry_after_pause;
 use super::report::{LogSummary, Profile, Report};
+use super::{HANDSHAKE_TIMEOUT, Process};
 use crate::config::{Member, Replication};
 use crate::forward::http_client;
 use crate::view::View;
@@ -29,7 +29,7 @@ use crate::view::View;
 pub(crate) const RPC_PATH: &str = "/peer/v1/ask";
 /// Timeout of a request that needs at most one disk write.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a full scan. It equals the services' default request timeout.
+/// Timeout of a full scan or a large reply. It equals the services' default request timeout.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A request to a member. Variants and fields may only be added.
@@ -222,6 +222,25 @@ impl Members {
         timeout: Duration,
     ) -> Result<MemberReply, client::Error> {
         self.send(member, &self.request(member, operation), timeout).await
+    }
+
+    /// Sends a request whose reply may take long on a slow link. It waits for as long as the member
+    /// responds to other requests.
+    pub(crate) async fn call_while_responsive(
+        &self,
+        member: MemberId,
+        operation: MemberOp,
+    ) -> Result<MemberReply, client::Error> {
+        let unresponsive = async {
+            loop {
+                tokio::time::sleep(REQUEST_TIMEOUT).await;
+                self.request_report(member, HANDSHAKE_TIMEOUT).await?;
+            }
+        };
+        tokio::select! {
+            reply = self.call(member, operation, SCAN_TIMEOUT) => reply,
+            failure = unresponsive => failure,
+        }
     }
 
     /// Requests a member's report. An older release replies as it does to [`MemberOp::Status`].

@@ -87,7 +87,7 @@ impl SegmentRepair {
     /// Returns consecutive entries that start at `from`, from the first member that has any.
     async fn fetch(&self, from: Index, through: Index) -> Vec<Entry> {
         let operation = MemberOp::Entries { from: from.0, through: through.0 };
-        let call = |member| self.members.call(member, operation, operation.timeout());
+        let call = |member| self.members.call_while_responsive(member, operation);
         let mut replies: FuturesUnordered<_> = self.members.all().map(call).collect();
         while let Some(reply) = replies.next().await {
             let Ok(MemberReply::Entries(entries)) = reply else { continue };

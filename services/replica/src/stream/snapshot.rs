@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::throttle::CopyThrottle;
 use crate::blocking;
 use crate::driver::Input;
+use crate::log::pins::RESUME_TIMEOUT;
 use crate::peer::copy::{CopyFrame, CopyRequest, ResumePoint};
 use crate::peer::{FRAME_BYTES, PeerError, Result};
 use crate::replica::Shared;
@@ -24,8 +25,6 @@ const RECORDS_MAX: usize = 1000;
 /// Limits of a slice. They bound what a crash of the receiver loses, and the age of its position.
 const SLICE_BYTES: usize = 128 * 1024 * 1024;
 const SLICE_TIME: Duration = Duration::from_secs(5);
-/// Time for which the log stays pinned after an interrupted transfer.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// One snapshot transfer.
 pub(super) struct SnapshotSender<'a> {

@@ -164,10 +164,14 @@ impl BusFollower {
         }
         let mut views = shared.view.clone();
         let visible = views.wait_for(|view| view.visible.index >= index);
-        match timeout(STREAM_IDLE_TIMEOUT, visible).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_closed)) => Err(PeerError::Stopped),
-            Err(_elapsed) => Err(PeerError::SlowDisk),
+        // A replica that lags but advances keeps its link.
+        let stalled = async {
+            sleep(STREAM_IDLE_TIMEOUT).await;
+            shared.progress.stalled().await
+        };
+        tokio::select! {
+            visible = visible => visible.map(drop).map_err(|_closed| PeerError::Stopped),
+            _ = stalled => Err(PeerError::SlowDisk),
         }
     }
 }
