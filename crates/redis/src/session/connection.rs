@@ -141,6 +141,8 @@ fn hello(
             "NOAUTH HELLO must be called with the client already authenticated, or with the option AUTH",
         ));
     }
+    // Lettuce uses the first Sentinel that completes the handshake, even if it names no primary.
+    node.topology().check_not_partitioned()?;
     if let Some(name) = options.client_name {
         set_name(session, name)?;
     }

@@ -40,6 +40,10 @@ fn sentinel(
         }
         ("master", [_]) => describe_primary(&topology)
             .ok_or_else(|| Error::generic("this node knows of no primary")),
+        // The lists would report the healthy members as down.
+        ("replicas" | "slaves" | "sentinels", [_]) if topology.is_partitioned => Err(Error::new(
+            "MASTERDOWN this node has lost contact with its group; query another node",
+        )),
         ("replicas" | "slaves", [_]) => Ok(describe_replicas(&topology)),
         ("sentinels", [_]) => Ok(describe_other_sentinels(&topology)),
         ("ckquorum", [_]) => check_quorum(&topology),
@@ -115,8 +119,8 @@ fn describe_other_sentinels(topology: &Topology) -> Reply {
 
 /// Returns the fields that Sentinel reports for an instance of any role.
 fn common_fields(name: &str, member: &Member, role: &str) -> Vec<(&'static str, Reply)> {
-    let flags =
-        if member.is_down { format!("s_down,{role},disconnected") } else { role.to_owned() };
+    let is_down = member.is_down || (member.is_stalled && role == "slave");
+    let flags = if is_down { format!("s_down,{role},disconnected") } else { role.to_owned() };
     vec![
         ("name", Reply::text(name)),
         ("ip", Reply::text(&member.host)),

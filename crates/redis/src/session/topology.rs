@@ -1,5 +1,6 @@
 //! A node's knowledge of its replication group.
 
+use crate::error::{Error, Result};
 use crate::pubsub::{EventFlags, PubSubCounts};
 
 /// A node of the group that has a Redis listener.
@@ -12,6 +13,9 @@ pub struct Member {
     pub port: u16,
     /// This node cannot reach it.
     pub is_down: bool,
+    /// It rejects reads. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub is_stalled: bool,
     /// The last committed index that it has. Only the primary knows it.
     pub offset: Option<u64>,
     /// The age of the oldest write that it lacks. Only the primary knows it.
@@ -44,6 +48,10 @@ pub struct Topology {
     pub voters: usize,
     /// The number of those that this node can reach, including itself.
     pub reachable_voters: usize,
+    /// This node has long been without a primary that the other nodes may have, so clients must query
+    /// those. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub is_partitioned: bool,
     /// This node is receiving a snapshot from the primary.
     pub is_resyncing: bool,
     /// The size of the data above which keys are evicted, in bytes.
@@ -59,6 +67,17 @@ pub struct Topology {
 impl Topology {
     pub(super) fn is_primary(&self) -> bool {
         self.primary.as_ref() == Some(&self.node)
+    }
+
+    /// Fails on a partitioned node. Clients treat `LOADING` like a failed connection, whereas some pass
+    /// any other error to the application without trying the next Sentinel.
+    pub(super) fn check_not_partitioned(&self) -> Result<()> {
+        if self.is_partitioned {
+            return Err(Error::new(
+                "LOADING this node has lost contact with its group; connect to another node",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the number of voters that an election needs.

@@ -72,6 +72,8 @@ pub(super) fn should_retry<T>(call: Call<'_>, result: &Result<T>) -> bool {
     replica.shared.config.replication.awaits_primary()
         && !Forwarder::is_forwarded(&parts.headers)
         && replica.shared.clock.now() + RETRY_DELAY < deadline
+        // The client needs the rest of its deadline for another node.
+        && !replica.is_in_minority()
 }
 
 pub(super) async fn wait_before_retry(replica: &ReplicaHandle) {

@@ -108,6 +108,8 @@ pub(crate) struct Report {
     pub(crate) requester_url: Option<String>,
     /// The reason why the group should not rely on the node. 0.1.0 does not send it.
     pub(crate) impairment: Option<String>,
+    /// The node makes no progress. Releases before 0.4.0 do not send it.
+    pub(crate) is_stalled: bool,
     /// The last locally durable entry. 0.1.0 does not send it.
     pub(crate) durable: Option<Index>,
     /// The copies that the node is receiving. Releases before 0.3.0 do not send them.

@@ -154,8 +154,8 @@ pub(super) struct Connection {
     blocked_read: Option<PendingRead>,
     /// The node's role when the client connected.
     was_primary: bool,
-    /// A command has failed because this node is no longer the primary.
-    is_demoted: bool,
+    /// A command has failed because this node is no longer the primary, or is a stalled replica.
+    must_reconnect: bool,
     /// The last primary that the client knows of.
     primary: Option<Member>,
     /// A stream stays registered between two requests, whereas registering again is costly. `SelectAll`
@@ -188,7 +188,7 @@ impl Connection {
             blocked: None,
             blocked_read: None,
             was_primary: server.is_primary(&view),
-            is_demoted: false,
+            must_reconnect: false,
             primary: server.topology(&client.endpoint).primary_member().cloned(),
             primary_changes,
             listing: accepted.listing.clone(),
@@ -242,7 +242,11 @@ impl Connection {
         let Client { server, promise, throttle, .. } = &mut self.client;
         // The poll misses a short term as the primary, and spares the clients of Sentinel.
         if !output.errors.is_empty() && batch.kind() != Kind::Local {
-            self.is_demoted |= promise.is_broken_by(server.replica.view().role);
+            self.must_reconnect |= promise.is_broken_by(server.replica.view().role);
+        }
+        // A client queries Sentinel again only for a new connection.
+        if !output.errors.is_empty() && (batch.kind() != Kind::Local || batch.uses_channels()) {
+            self.must_reconnect |= server.is_stalled_replica();
         }
         for error in &output.errors {
             server.metrics.count_error(error);
@@ -370,7 +374,7 @@ impl Connection {
     /// Returns the reason to close the connection once every command that has arrived has its reply.
     fn close_reason(&self) -> Option<CloseReason> {
         if !self.session.is_closed() {
-            return self.is_demoted.then_some(CloseReason::Finished);
+            return self.must_reconnect.then_some(CloseReason::Finished);
         }
         Some(match self.session.violation() {
             Some(Violation::TooLarge) => CloseReason::FrameTooLarge,

@@ -72,6 +72,8 @@ struct Server {
     blocked: BlockedClients,
     /// The primary, as far as this node knows.
     primary: watch::Sender<Option<redis::Member>>,
+    /// The latest result of [`ReplicaHandle::is_partitioned`].
+    is_partitioned: watch::Sender<bool>,
     metrics: Metrics,
     usage: Usage,
     clients: Clients,
@@ -114,6 +116,7 @@ pub(crate) fn serve(
         draining: context.draining.clone(),
         blocked: BlockedClients::new(&context.metrics),
         primary: watch::Sender::default(),
+        is_partitioned: watch::Sender::default(),
         metrics: Metrics::new(&context.metrics),
         usage: Usage::new(&context.metrics),
         clients: Clients::default(),

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::Server;
 use super::publish::bus_error;
 use crate::pubsub::Connectivity;
+use crate::replica::broadcast::BusError;
 
 /// The time without a primary after which a subscriber with an ambiguous pattern is disconnected too.
 const AMBIGUOUS_TIMEOUT: Duration = Duration::from_secs(15);
@@ -106,7 +107,12 @@ impl Subscriber {
         let now = replica.shared.clock.now();
         let deadline = match update.interest() {
             Interest::Messages if update.added().len() > 0 => {
-                let generation = replica.wait_for_bus(replica.deadline_or_default(None)).await;
+                let mut is_partitioned = self.server.is_partitioned.subscribe();
+                let generation = tokio::select! {
+                    biased;
+                    generation = replica.wait_for_bus(replica.deadline_or_default(None)) => generation,
+                    _ = is_partitioned.wait_for(|is_partitioned| *is_partitioned) => Err(BusError::Disconnected),
+                };
                 return generation.map(Some).map_err(bus_error);
             }
             // The link follows the replication stream within moments.
@@ -129,6 +135,7 @@ impl Subscriber {
             (Interest::Messages, _) => true,
             (Interest::Ambiguous, Connectivity::Disconnected { since }) => {
                 since.max(state.subscribed_at).elapsed() >= AMBIGUOUS_TIMEOUT
+                    || self.server.replica.is_partitioned()
             }
             (Interest::Ambiguous, _) if state.has_received.load(Relaxed) => true,
             (_, Connectivity::Connected { generation, .. }) => {

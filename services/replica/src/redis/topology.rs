@@ -36,6 +36,10 @@ impl Server {
         self.replica.is_acting_primary(view)
     }
 
+    pub(super) fn is_stalled_replica(&self) -> bool {
+        self.replica.shared.progress.stall().is_some() && !self.is_primary(&self.replica.view())
+    }
+
     /// Returns the group for a client that has connected to `endpoint`. Every reply that has an
     /// address takes it from here.
     pub(super) fn topology(&self, endpoint: &LocalEndpoint) -> Topology {
@@ -60,6 +64,7 @@ impl Server {
             // The replication stream is newer evidence than the survey.
             member.is_down =
                 !listener.responds && topology.primary.as_ref() != Some(&listener.member);
+            member.is_stalled = listener.is_stalled;
             member.host = listener.address.host_for(endpoint.ip);
             member.port = listener.address.port;
             member.name = listener.member;
@@ -83,6 +88,7 @@ impl Server {
         let own_vote = usize::from(!shared.config.replication.follows());
         topology.voters = others + own_vote;
         topology.reachable_voters = shared.survey.responding_members() + own_vote;
+        topology.is_partitioned = self.replica.is_partitioned();
         topology.is_resyncing =
             matches!(view.role_state, RoleState::Replica { is_resyncing: true, .. });
         topology.eviction_limit = shared.config.store.eviction_limit();
@@ -107,12 +113,13 @@ impl Server {
                 member: shared.node.clone(),
                 address: address.clone(),
                 responds: true,
+                is_stalled: shared.progress.stall().is_some(),
             });
         }
         listeners
     }
 
-    /// Notifies the connections of each new primary. No guarantee depends on this poll.
+    /// Notifies the connections of each new primary and of a partition. No guarantee depends on this poll.
     pub(super) async fn follow_primary(self: Arc<Self>) {
         let mut listeners = self.replica.shared.config.redis.all_listeners();
         listeners.retain(|listener| !listener.listen.is_empty());
@@ -134,7 +141,9 @@ impl Server {
                     conflicts.insert(AddressConflict { listener: listener.key, member });
                 }
             }
-            if *self.primary.borrow() != primary {
+            let is_partitioned = self.replica.is_partitioned();
+            let was_partitioned = self.is_partitioned.send_replace(is_partitioned);
+            if *self.primary.borrow() != primary || is_partitioned != was_partitioned {
                 self.primary.send_replace(primary);
             }
             for conflict in conflicts.difference(&reported_conflicts) {

@@ -10,6 +10,7 @@ pub(crate) mod feed_values;
 mod follower_spans;
 pub(crate) mod key_counts;
 pub(crate) mod metrics;
+mod partition;
 pub(crate) mod read;
 pub(crate) mod read_limits;
 pub(crate) mod ready;

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use api::copy_progress::CopyStatus;
 use chassis::Context;
 use chassis::copy_progress::CopyTracker;
+use chassis::progress::Progress;
 use mutex::{Mutex, MutexGuard};
 use replication::MemberId;
 use tokio::sync::watch;
@@ -44,6 +45,7 @@ struct Shared {
     view: watch::Receiver<Arc<View>>,
     copies: CopyTracker,
     features: FeatureGate,
+    progress: Progress,
     state: Mutex<State>,
 }
 
@@ -102,6 +104,10 @@ struct RedisMember {
     addresses: RedisAddresses,
     /// The member responded to the latest survey.
     responds: bool,
+    /// It reported a stall in that survey.
+    is_stalled: bool,
+    /// It reported that it is or follows a primary.
+    has_primary: bool,
 }
 
 /// One Redis listener of a member.
@@ -111,6 +117,7 @@ pub(crate) struct RedisListener {
     pub(crate) address: RedisAddress,
     /// The member responded to the latest survey.
     pub(crate) responds: bool,
+    pub(crate) is_stalled: bool,
 }
 
 impl Survey {
@@ -124,7 +131,9 @@ impl Survey {
         let config = Arc::clone(&context.config);
         let force_new_cluster = context.config.base.force_new_cluster;
         let state = Mutex::default();
-        let shared = Shared { config, force_new_cluster, members, view, copies, features, state };
+        let progress = context.progress().clone();
+        let shared =
+            Shared { config, force_new_cluster, members, view, copies, features, progress, state };
         Self { shared: Arc::new(shared) }
     }
 
@@ -159,6 +168,7 @@ impl Survey {
                     member: self.shared.members.name(*id).to_owned(),
                     address: address.clone(),
                     responds: member.responds,
+                    is_stalled: member.is_stalled,
                 });
             }
         }
@@ -170,11 +180,18 @@ impl Survey {
         self.state().redis.values().filter(|member| member.responds).count()
     }
 
+    /// Returns whether another member has reported a primary in the latest survey.
+    pub(crate) fn has_found_primary(&self) -> bool {
+        self.state().redis.values().any(|member| member.has_primary)
+    }
+
     /// A member that does not respond keeps its addresses, so that Sentinel can report it as down.
     fn record_redis_listeners(&self, member: MemberId, reply: &Reply) {
         let mut state = self.state();
         let known = state.redis.entry(member).or_default();
         known.responds = reply.is_response();
+        known.is_stalled = reply.report().is_some_and(|report| report.is_stalled);
+        known.has_primary = reply.report().is_some_and(|report| report.primary.is_some());
         if let Some(report) = reply.report() {
             known.addresses = report.profile.process.redis_addresses();
         }
@@ -226,6 +243,7 @@ impl Survey {
             rejection: None,
             requester_url: None,
             impairment: None,
+            is_stalled: self.shared.progress.stall().is_some(),
             durable: None,
             copies: Vec::new(),
             member_levels: self.shared.features.member_levels(),
