@@ -41,6 +41,28 @@ impl EventFormat<'_> {
         (!changes.is_empty()).then(|| KeyChangeEvent::new(to_wire(entry.position), changes))
     }
 
+    /// Returns the indexes of the changes in the event of `entry`, if it is a write whose event
+    /// depends on nothing else. That is not so for a large collection.
+    pub(super) fn plain_changes(self, entry: &Entry) -> Option<Vec<usize>> {
+        let Ok(Command::Write { changes }) = Command::decode(entry.position, &entry.command) else {
+            return None;
+        };
+        let mut included = Vec::new();
+        for (index, change) in changes.iter().enumerate() {
+            let (LoggedChange::Put { key, .. } | LoggedChange::Delete { key }) = change;
+            if !self.includes(key) {
+                continue;
+            }
+            if let LoggedChange::Put { content_type: Some(content_type), .. } = change
+                && is_header_type(content_type)
+            {
+                return None;
+            }
+            included.push(index);
+        }
+        (!included.is_empty()).then_some(included)
+    }
+
     fn includes(self, stored_key: &[u8]) -> bool {
         let key = stored_key.strip_prefix(&[Space::User as u8]);
         key.is_some_and(|key| key.starts_with(self.prefix))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::problem::{Code, ProblemDetails};
-use api::replica::{CHANGES, Position as WirePosition};
+use api::replica::{CHANGES, KeyChangeEvent, Position as WirePosition};
 use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
@@ -32,7 +32,8 @@ use super::problem::read_problem;
 use super::{Result, sharding};
 use crate::encoding::to_wire;
 use crate::feeds::{
-    CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, CHECKPOINT_INTERVAL, FeedDispatcher, ParkedFeed, Wakeup,
+    CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, CHECKPOINT_INTERVAL, FeedDispatcher, MIN_SHARED_BYTES,
+    ParkedFeed, Wakeup,
 };
 use crate::log::pins::LogPin;
 use crate::replica::ReplicaHandle;
@@ -287,6 +288,12 @@ impl ChangeFeed {
         while let Some(entry) = self.fetched.pop_front() {
             self.read = entry.position;
             self.skipped_bytes += entry.command.len() as u64;
+            if let Some(text) = self.shared_event(&entry) {
+                self.values.skip(&entry);
+                self.ready.push_back(Chunk::Written(text));
+                self.mark_sent();
+                continue;
+            }
             let Some(event) = self.format().event(&entry) else { continue };
             if self.sends_values && event.changes.iter().any(lacks_value) {
                 let collections = self.values.advance(&entry);
@@ -294,10 +301,13 @@ impl ChangeFeed {
                 return;
             }
             self.values.skip(&entry);
-            if let Ok(encoded) = Event::json(&event) {
-                self.ready.push_back(encoded.named("change").id(event.position).into());
-                self.mark_sent();
-            }
+            let chunk = if entry.command.len() < MIN_SHARED_BYTES {
+                encode(&event).into()
+            } else {
+                self.deduplicate(sse::written([encode(&event)]))
+            };
+            self.ready.push_back(chunk);
+            self.mark_sent();
         }
         // An idle feed keeps no buffer.
         self.fetched.shrink_to_fit();
@@ -307,6 +317,21 @@ impl ChangeFeed {
         if self.ready.is_empty() && is_due {
             self.send_checkpoint();
         }
+    }
+
+    /// Returns the event of a large entry, if one feed can encode it for all.
+    fn shared_event(&self, entry: &Entry) -> Option<Bytes> {
+        if entry.command.len() < MIN_SHARED_BYTES {
+            return None;
+        }
+        let format = self.format();
+        let changes = format.plain_changes(entry)?;
+        let text = || sse::written(format.event(entry).as_ref().map(encode));
+        Some(self.dispatcher.events().get_or_encode(entry.position, changes, text))
+    }
+
+    fn deduplicate(&self, text: Bytes) -> Chunk {
+        Chunk::Written(self.dispatcher.events().deduplicate(self.read, text))
     }
 
     fn format(&self) -> EventFormat<'_> {
@@ -328,7 +353,7 @@ impl ChangeFeed {
         } else {
             self.unfinished = Some(event);
         }
-        Some(part)
+        Some(self.deduplicate(part))
     }
 
     /// Sends the position that was read, unless the client has it.
@@ -344,6 +369,11 @@ impl ChangeFeed {
         self.sent_at = Instant::now();
         self.skipped_bytes = 0;
     }
+}
+
+fn encode(event: &KeyChangeEvent) -> Event {
+    let encoded = Event::json(event).expect("a change is always serializable");
+    encoded.named("change").id(event.position)
 }
 
 /// Builds a checkpoint: an SSE `id` without data.

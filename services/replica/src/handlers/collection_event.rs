@@ -4,7 +4,7 @@
 //! client reads them, and an event that would be too large is sent in parts.
 
 use api::replica::{CollectionKind, KeyChange, KeyChangeEvent, Position};
-use chassis::sse::Chunk;
+use bytes::Bytes;
 use replication::command::Space;
 use serde::Serialize;
 
@@ -49,7 +49,7 @@ impl CollectionEvent {
     }
 
     /// Only the last part has an ID, so a client that resumes before it receives all parts again.
-    pub(super) async fn next_part(&mut self, values: &mut FeedValues) -> Result<Chunk, ValueError> {
+    pub(super) async fn next_part(&mut self, values: &mut FeedValues) -> Result<Bytes, ValueError> {
         let position = self.position;
         while let Some(change) = self.changes.next() {
             let change = self.with_value(change, values).await?;
@@ -64,12 +64,12 @@ impl CollectionEvent {
                 let data = format_args!(
                     r#"{{"position":"{position}","changes":[{changes}],"more":true}}"#
                 );
-                return Ok(Chunk::Written(format!("event: change\ndata: {data}\n\n").into()));
+                return Ok(format!("event: change\ndata: {data}\n\n").into());
             }
         }
         let changes = std::mem::take(&mut self.encoded);
         let data = format_args!(r#"{{"position":"{position}","changes":[{changes}]}}"#);
-        Ok(Chunk::Written(format!("id: {position}\nevent: change\ndata: {data}\n\n").into()))
+        Ok(format!("id: {position}\nevent: change\ndata: {data}\n\n").into())
     }
 
     async fn with_value(

@@ -8,6 +8,8 @@
 //! **Invariant:** no entry between the position of a parked feed and that of the dispatcher changes
 //! a key with the feed's prefix.
 
+mod shared_events;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,14 +20,17 @@ use mutex::Mutex;
 use replication::command::{Change, Command};
 use replication::{Entry, Index, Position};
 use telemetry::metrics::{Counter, Registry};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::shared_events::{MIN_SHARED_BYTES, SharedEvents};
 use crate::log::Log;
 use crate::view::View;
 
 /// Size of one read from the log.
 const READ_BYTES: usize = 256 * 1024;
+/// Maximum number of concurrent reads. One entry can wake thousands of feeds, and each read copies it.
+const MAX_READS: usize = 8;
 /// A client gets a checkpoint after this many entries or bytes, or this long, without an event. It
 /// may resume on another node, where nothing pins the log for it.
 pub(crate) const CHECKPOINT_ENTRIES: u64 = 1000;
@@ -58,6 +63,8 @@ struct Shared {
     max_checkpoint_bytes: u64,
     parked: Mutex<ParkedFeeds>,
     first_parked: Notify,
+    reads: Semaphore,
+    events: SharedEvents,
     entries_read: Counter,
 }
 
@@ -108,17 +115,36 @@ impl FeedDispatcher {
             max_checkpoint_bytes: log_retention_bytes / 2,
             parked: Mutex::default(),
             first_parked: Notify::new(),
+            reads: Semaphore::new(MAX_READS),
+            events: SharedEvents::default(),
             entries_read,
         }))
+    }
+
+    pub(crate) fn events(&self) -> &SharedEvents {
+        &self.0.events
     }
 
     /// Reads at least one entry from `next` up to `commit`. Returns `None` if `next` is compacted or
     /// unreadable.
     pub(crate) async fn read(&self, next: Index, commit: Index) -> Option<Vec<Entry>> {
-        let mut entries = self.0.log.fetch(next, READ_BYTES).await.ok()?;
+        let mut entries = match self.0.log.cached(next, READ_BYTES) {
+            Some(entries) if !entries.is_empty() => entries,
+            Some(_) | None => self.read_from_disk(next).await?,
+        };
         entries.retain(|entry| entry.position.index <= commit);
         self.0.entries_read.add(entries.len() as u64);
         (!entries.is_empty()).then_some(entries)
+    }
+
+    /// The read has its own task, because a feed whose client has stopped reading would keep its permit.
+    async fn read_from_disk(&self, next: Index) -> Option<Vec<Entry>> {
+        let shared = Arc::clone(&self.0);
+        let read = async move {
+            let _permit = shared.reads.acquire().await.ok()?;
+            shared.log.fetch(next, READ_BYTES).await.ok()
+        };
+        runtime::spawn("read_feed", read).await.ok()?
     }
 
     /// Parks a feed that has read the log up to `read`. `prefix` includes the key space. Returns
