@@ -155,7 +155,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let members = Members::new(&context.config.replication, &context.node, connector.clone())?;
     let members = members.with_profile(handle.view.clone());
     let (replica, lease_task) = assemble(&context, &driver, handle, &members, &dir)?;
-    let Shared { view, inbox, survey, promotion, .. } = &*replica.shared;
+    let Shared { view, inbox, survey, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);
     let reporting = survey.clone().report_health(context.health.clone(), context.stop.clone());
     context.tasks.spawn_essential("report_health", reporting);
@@ -166,7 +166,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let fenced = survey_task.spawn(&context).await;
     wait_until_open(view.clone(), &mut failed).await?;
     survey::publish_cluster_id(&context, view.clone());
-    spawn_failover(&context, lease_task, promotion, was_primary);
+    spawn_failover(&context, lease_task, &replica, was_primary);
     let checker = spawn_replication(&context, &replica, members, generations, connector);
     spawn_until_stop(&context, "dispatch_feeds", replica.shared.feeds.clone().run(view.clone()));
     if replica.shared.groups.is_some() {
@@ -324,14 +324,19 @@ fn spawn_cleanup(jobs: &Jobs, replica: &ReplicaHandle) {
     jobs.spawn("compaction", |job| replica::compaction::run(replica.clone(), job));
 }
 
-/// Starts the lease task, or with manual failover the task that restores a lost primary.
+/// Starts the lease task and registers the switchover before a stop. With manual failover, it starts
+/// the task that restores a lost primary.
 fn spawn_failover(
     context: &Context<Settings>,
     lease_task: Option<LeaseTask>,
-    promotion: &Promotion,
+    replica: &ReplicaHandle,
     was_primary: bool,
 ) {
+    let promotion = &replica.shared.promotion;
     if let Some(lease_task) = lease_task {
+        let shared = Arc::clone(&replica.shared);
+        context
+            .before_drain(async move { shared.promotion.prepare_stop(&shared.bus).await }.boxed());
         context.tasks.spawn_essential("lease", lease_task.run(context.draining.clone()).untraced());
     } else if promotion.elects() {
         let is_responsible = was_primary || context.config.replication.role == Role::Primary;

@@ -246,6 +246,7 @@ impl Driver {
             // Publish before applying: the engine must not get ahead of the latest view.
             self.publish();
             self.release_messages();
+            self.seal_bus();
             self.as_primary.send_replies();
             self.send_apply_batch();
             self.send_report();

@@ -196,7 +196,8 @@ impl Driver {
 
     fn poll_switchover(&mut self) {
         let Some((member, deadline, reply)) = &mut self.roles.switchover else { return };
-        if *deadline <= self.clock.now() {
+        // After the seal, the messages of further writes would reach no subscriber.
+        if *deadline <= self.clock.now() && !self.bus.is_sealed() {
             tracing::warn!("switchover timed out; resuming writes");
             self.roles.switchover = None;
             return;
@@ -206,6 +207,13 @@ impl Driver {
             && let Some(reply) = reply.take()
         {
             let _ = reply.send(());
+        }
+    }
+
+    /// Ends the messages of a primary that stops, once its successor has all writes.
+    pub(super) fn seal_bus(&self) {
+        if matches!(self.roles.switchover, Some((_, _, None))) {
+            self.bus.seal_if_announced();
         }
     }
 

@@ -40,6 +40,12 @@ pub(crate) enum Upstream {
     KeepAlive,
     /// The reply is [`Downstream::Accepted`].
     Broadcast(Broadcast),
+    /// Like [`Self::Hello`], but requests all messages of `epoch`. Releases before 0.4.0 end the link.
+    Resume {
+        group: String,
+        node: String,
+        epoch: Epoch,
+    },
 }
 
 /// A frame from the direction of the primary.
@@ -57,6 +63,10 @@ pub(crate) enum Downstream {
     },
     /// The primary has delivered the oldest forwarded broadcast that had no reply yet.
     Accepted,
+    /// The primary is about to [hand over](super::handover). Releases before 0.4.0 end the link.
+    Leaving,
+    /// The epoch has no further messages.
+    End,
 }
 
 impl Upstream {

@@ -11,6 +11,7 @@
 
 mod frame_queue;
 pub(crate) mod frames;
+mod handover;
 pub(crate) mod metrics;
 
 use std::collections::VecDeque;
@@ -25,12 +26,15 @@ use tokio::time::Instant;
 
 pub(crate) use self::frame_queue::FrameQueue;
 use self::frames::{Broadcast, Downstream, FlagsOverride, Upstream};
+use self::handover::Handover;
+pub(crate) use self::handover::{HANDOVER_TIMEOUT, StartAt};
 use self::metrics::Metrics;
 
 /// The state of a node's connection to the bus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Connectivity {
-    /// The node is the primary of `epoch`, or has a link to it. Each connection has a new generation.
+    /// The node is the primary of `epoch`, or has a link to it. Each connection has a new generation,
+    /// except after a [`handover`].
     Connected {
         epoch: Epoch,
         generation: u64,
@@ -47,6 +51,8 @@ struct UpstreamLink {
     queue: Arc<FrameQueue>,
     /// One sender for each forwarded frame that the primary has yet to accept, oldest first.
     unaccepted: VecDeque<oneshot::Sender<()>>,
+    /// The end of the wait for an announced handover.
+    held_until: Option<Instant>,
 }
 
 impl UpstreamLink {
@@ -78,6 +84,16 @@ struct Links {
     /// The queues of the nodes that get their messages from this one.
     downstream: Vec<Arc<FrameQueue>>,
     flags_override: Option<FlagsOverride>,
+    handover: Handover,
+}
+
+impl Links {
+    fn close(&mut self) {
+        let upstream = self.upstream.take().map(|link| link.queue);
+        for queue in self.downstream.drain(..).chain(upstream) {
+            queue.close();
+        }
+    }
 }
 
 /// One node's part of the bus.
@@ -114,24 +130,33 @@ impl Bus {
         self.connectivity.subscribe()
     }
 
-    /// Starts a generation. Every node but the primary has the queue of an `upstream` link.
-    pub(crate) fn connect(&self, epoch: Epoch, upstream: Option<Arc<FrameQueue>>) {
+    /// Connects in `epoch`. Every node but the primary has the queue of an `upstream` link.
+    pub(crate) fn connect(&self, epoch: Epoch, upstream: Option<Arc<FrameQueue>>, start: StartAt) {
         let links = &mut *self.links();
-        links.upstream = upstream.map(|queue| UpstreamLink { queue, unaccepted: VecDeque::new() });
+        if upstream.is_some() {
+            links.handover = Handover::None;
+        }
+        links.upstream = upstream.map(|queue| UpstreamLink {
+            queue,
+            unaccepted: VecDeque::new(),
+            held_until: None,
+        });
         // The primary may have restarted, and lost the value of `CONFIG SET`.
         if let (Some(upstream), Some(flags)) = (&mut links.upstream, links.flags_override) {
             upstream.forward(&Broadcast::EventFlags(flags));
         }
-        links.generation += 1;
+        if start == StartAt::NextMessage {
+            links.generation += 1;
+        }
         self.set_connectivity(Connectivity::Connected { epoch, generation: links.generation });
     }
 
     /// Ends the generation, if there is one, and with it all links.
     pub(crate) fn disconnect(&self) {
         let mut links = self.links();
-        let upstream = links.upstream.take().map(|link| link.queue);
-        for queue in links.downstream.drain(..).chain(upstream) {
-            queue.close();
+        links.close();
+        if !matches!(links.handover, Handover::Sealed) {
+            links.handover = Handover::None;
         }
         if !matches!(self.connectivity(), Connectivity::Disconnected { .. }) {
             self.set_connectivity(Connectivity::Disconnected { since: Instant::now() });
@@ -147,41 +172,60 @@ impl Bus {
         self.connectivity.send_if_modified(|current| std::mem::replace(current, next) != next);
     }
 
-    /// Starts to send all messages to `queue`. Returns false unless this node is connected in `epoch`.
-    pub(crate) fn add_downstream(&self, epoch: Epoch, queue: &Arc<FrameQueue>) -> bool {
+    /// Starts to send all messages to `queue`. Returns false unless this node is connected in `epoch`,
+    /// and has the messages from `start` on.
+    pub(crate) fn add_downstream(
+        &self,
+        epoch: Epoch,
+        queue: &Arc<FrameQueue>,
+        start: StartAt,
+    ) -> bool {
         let mut links = self.links();
         if !self.connectivity().is_connected_in(epoch) {
             return false;
         }
+        let missed = match (&links.handover, start) {
+            (Handover::Recording(replay), StartAt::EpochStart) => replay.frames.as_slice(),
+            (Handover::Sealed, _) | (_, StartAt::EpochStart) => return false,
+            (_, StartAt::NextMessage) => &[],
+        };
         queue.push(Downstream::Welcome { flags_override: links.flags_override }.encode());
+        for frame in missed {
+            queue.push(frame.clone());
+        }
         links.downstream.retain(|queue| !queue.is_closed());
         links.downstream.push(Arc::clone(queue));
         true
     }
 
     /// Delivers `broadcast` on this node, and passes it on to the nodes downstream. They deliver it
-    /// when they have the entry at the index `after`.
-    pub(crate) fn deliver(&self, broadcast: &Broadcast, after: Index) {
+    /// when they have the entry at the index `after`. Returns false if the bus is sealed.
+    pub(crate) fn deliver(&self, broadcast: &Broadcast, after: Index) -> bool {
         let mut links = self.links();
+        if matches!(links.handover, Handover::Sealed) {
+            return false;
+        }
         match broadcast {
             Broadcast::Messages(messages) => self.deliver_locally(messages),
             Broadcast::EventFlags(flags) => {
                 if links.flags_override.is_some_and(|current| current.version > flags.version) {
-                    return;
+                    return true;
                 }
                 links.flags_override = Some(*flags);
                 self.local.set_event_flags(flags.flags);
             }
         }
         links.downstream.retain(|queue| !queue.is_closed());
-        if links.downstream.is_empty() {
-            return;
+        if links.downstream.is_empty() && !matches!(links.handover, Handover::Recording(_)) {
+            return true;
         }
         for frame in broadcast.frames(|broadcast| Downstream::Broadcast { after, broadcast }) {
             for queue in &links.downstream {
                 queue.push(frame.clone());
             }
+            links.handover.record(&frame);
         }
+        true
     }
 
     /// Delivers `messages` to the subscribers of this node only.
@@ -199,7 +243,8 @@ impl Bus {
     pub(crate) fn forward(&self, broadcast: &Broadcast) -> Forwarding {
         let mut links = self.links();
         let Some(link) = &mut links.upstream else { return Forwarding::NoLink };
-        if link.queue.is_congested() {
+        if link.queue.is_congested() || link.held_until.is_some_and(|until| Instant::now() < until)
+        {
             return Forwarding::Congested;
         }
         link.forward(broadcast).map_or(Forwarding::NoLink, Forwarding::Sent)

@@ -140,6 +140,13 @@ pub(super) struct PendingCommands {
     from: usize,
 }
 
+/// The next work of a connection.
+pub(super) enum Request {
+    Commands(PendingCommands),
+    /// The input stays unparsed until an election has ended, or until this time.
+    AwaitElection(tokio::time::Instant),
+}
+
 pub(super) struct Connection {
     client: Client,
     session: Session,
@@ -152,7 +159,7 @@ pub(super) struct Connection {
     blocked: Option<Arc<BlockingCommand>>,
     /// Like `blocked`, for a read.
     blocked_read: Option<PendingRead>,
-    /// The node's role when the client connected.
+    /// The node has been the primary at some time since the client connected.
     was_primary: bool,
     /// A command has failed because this node is no longer the primary, or is a stalled replica.
     must_reconnect: bool,
@@ -383,8 +390,8 @@ impl Connection {
         })
     }
 
-    /// Announces a new primary to a Sentinel client. Any other client is disconnected if the role of this
-    /// node has changed, because it notices that only by connecting again. So is a subscriber that may
+    /// Announces a new primary to a Sentinel client. Any other client is disconnected if this node is no
+    /// longer the primary, because it notices that only by connecting again. So is a subscriber that may
     /// have missed messages.
     fn follow_primary(&mut self) -> Reply {
         let server = &self.client.server;
@@ -397,8 +404,9 @@ impl Connection {
             self.session.announce_switch(&topology.group, &old, new, &mut announcement);
         }
         let reply = Reply::bytes(announcement);
-        let has_same_role = self.was_primary == server.is_primary(&server.replica.view());
-        let may_stay = has_same_role || self.session.uses_sentinel();
+        let is_primary = server.is_primary(&server.replica.view());
+        self.was_primary |= is_primary;
+        let may_stay = is_primary || !self.was_primary || self.session.uses_sentinel();
         if !self.subscriber.is_interrupted() && may_stay {
             return reply;
         }
@@ -408,27 +416,39 @@ impl Connection {
 
 /// As in Redis, an idle connection stays open. TCP keepalive detects a client that has vanished.
 impl wire::Protocol for Connection {
-    type Request = PendingCommands;
+    type Request = Request;
 
     fn caller(&self) -> Option<&Caller> {
         self.has_logged_in.then_some(&self.client.caller)
     }
 
-    fn decode(&mut self, input: &mut Input) -> Result<Option<PendingCommands>, CloseReason> {
+    fn decode(&mut self, input: &mut Input) -> Result<Option<Request>, CloseReason> {
         if self.client.entry.is_killed() {
             return Err(CloseReason::Finished);
         }
         if let Some(commands) = self.unfinished.take() {
-            return Ok(Some(commands));
+            return Ok(Some(Request::Commands(commands)));
+        }
+        if !input.buffer().is_empty()
+            && let Some(deadline) = self.client.server.election_deadline()
+        {
+            return Ok(Some(Request::AwaitElection(deadline)));
         }
         if let Some(batch) = self.next_batch(input) {
-            return Ok(Some(PendingCommands { batch: Arc::new(batch), from: 0 }));
+            let commands = PendingCommands { batch: Arc::new(batch), from: 0 };
+            return Ok(Some(Request::Commands(commands)));
         }
         self.close_reason().map_or(Ok(None), Err)
     }
 
-    async fn handle(&mut self, commands: PendingCommands) -> Reply {
-        let PendingCommands { batch, from } = commands;
+    async fn handle(&mut self, request: Request) -> Reply {
+        let PendingCommands { batch, from } = match request {
+            Request::Commands(commands) => commands,
+            Request::AwaitElection(deadline) => {
+                Box::pin(self.client.server.wait_for_election(deadline)).await;
+                return Reply::none();
+            }
+        };
         if let Some(command) = self.blocked.take() {
             return Box::pin(self.resume(batch, command)).await;
         }

@@ -10,6 +10,7 @@ mod blocking;
 mod blocking_read;
 mod clients;
 mod connection;
+mod election_wait;
 mod execute;
 mod failover;
 mod lanes;
@@ -44,6 +45,7 @@ use crate::replica::ReplicaHandle;
 use blocked_clients::BlockedClients;
 use clients::Clients;
 use connection::Connection;
+use election_wait::ElectionWait;
 use lanes::Lanes;
 use metrics::Metrics;
 use usage::Usage;
@@ -74,6 +76,7 @@ struct Server {
     primary: watch::Sender<Option<redis::Member>>,
     /// The latest result of [`ReplicaHandle::is_partitioned`].
     is_partitioned: watch::Sender<bool>,
+    election_wait: ElectionWait,
     metrics: Metrics,
     usage: Usage,
     clients: Clients,
@@ -117,6 +120,7 @@ pub(crate) fn serve(
         blocked: BlockedClients::new(&context.metrics),
         primary: watch::Sender::default(),
         is_partitioned: watch::Sender::default(),
+        election_wait: ElectionWait::default(),
         metrics: Metrics::new(&context.metrics),
         usage: Usage::new(&context.metrics),
         clients: Clients::default(),

@@ -53,8 +53,8 @@ impl ReplicaHandle {
         if self.may_ack_without_quorum()
             && !bus.needs_pause()
             && let Some(after) = self.announced_index()
+            && bus.deliver(broadcast, after)
         {
-            bus.deliver(broadcast, after);
             return Ok(());
         }
         // Boxed, to keep the future of the usual case small.
@@ -77,11 +77,8 @@ impl ReplicaHandle {
                 Forwarding::Congested => BusError::Congested,
                 Forwarding::NoLink if bus.needs_pause() => BusError::Congested,
                 Forwarding::NoLink => match self.confirmed_index(deadline).await {
-                    Some(after) => {
-                        bus.deliver(broadcast, after);
-                        return Ok(());
-                    }
-                    None => BusError::Disconnected,
+                    Some(after) if bus.deliver(broadcast, after) => return Ok(()),
+                    Some(_) | None => BusError::Disconnected,
                 },
             };
             if self.shared.clock.now() >= deadline {

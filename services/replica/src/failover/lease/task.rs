@@ -141,6 +141,10 @@ impl LeaseTask {
                 NodeState::NoPrimary if self.resigned_until > Some(self.clock.now()) => {
                     self.abstain().await
                 }
+                // It keeps any lease until it follows its successor, so that no rival campaigns.
+                NodeState::NoPrimary if self.promotion.is_stopping() => {
+                    (None, self.key.timing.renew_interval())
+                }
                 NodeState::Primary => self.lead().await,
                 NodeState::Following => self.follow().await,
                 NodeState::NoPrimary => self.seek().await,

@@ -13,7 +13,7 @@ use crate::view::RoleState;
 /// Interval at which a former primary checks that the group has a primary.
 const RESUME_INTERVAL: Duration = Duration::from_millis(700);
 /// Time to wait for further replies once a majority has replied.
-const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
+pub(super) const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// This node's chances in an election, according to a poll of the members.
 #[derive(Debug)]

@@ -8,8 +8,10 @@ mod candidacy;
 mod election;
 mod epoch_recovery;
 mod handover;
+mod planned_stop;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
@@ -27,6 +29,7 @@ use crate::view::{RoleState, View};
 
 use candidacy::CampaignState;
 pub(crate) use election::ElectionOutlook;
+use election::STRAGGLER_TIMEOUT;
 pub(crate) use handover::DiskHealth;
 
 type Result<T, E = PromotionError> = std::result::Result<T, E>;
@@ -114,6 +117,7 @@ pub(crate) struct Promotion {
     promotions: Counter,
     pending: epoch_recovery::PendingMembers,
     disk: DiskHealth,
+    is_stopping: Arc<AtomicBool>,
 }
 
 impl Promotion {
@@ -138,6 +142,7 @@ impl Promotion {
             promotions,
             pending,
             disk,
+            is_stopping: Arc::default(),
         }
     }
 
@@ -157,11 +162,15 @@ impl Promotion {
             return Err(PromotionError::NotElecting);
         }
         let _guard = self.campaign_lock.lock().await;
+        if self.is_stopping() {
+            return Err(PromotionError::Stopped);
+        }
         if let Some(epoch) = self.confirmed_epoch(deadline).await? {
             return Ok(epoch);
         }
         self.recover_epoch().await?;
-        let statuses = self.poll_members().await;
+        // A switchover needs only the primary and a majority, and must not wait for a slow member.
+        let statuses = self.poll_until(STRAGGLER_TIMEOUT, |status| status.leads).await;
         let leader = statuses.iter().filter(|status| status.leads);
         if let Some(leader) = leader.max_by_key(|status| status.epoch) {
             // The primary pauses writes, and replies once this node has all of them.
@@ -285,11 +294,21 @@ impl Promotion {
 
     /// Polls the other members. Once a majority has replied, each further reply may take `grace`.
     async fn poll_with_grace(&self, grace: Duration) -> Vec<MemberStatus> {
+        self.poll_until(grace, |_| true).await
+    }
+
+    /// Like [`Self::poll_with_grace`], but the grace period also needs a reply that `is_awaited` accepts.
+    async fn poll_until(
+        &self,
+        grace: Duration,
+        is_awaited: fn(&MemberStatus) -> bool,
+    ) -> Vec<MemberStatus> {
         let mut replies = self.members.broadcast(MemberOp::Status);
         let mut statuses = Vec::new();
         let majority = self.members.others().div_ceil(2);
         loop {
-            let limit = if majority <= statuses.len() { grace } else { Duration::MAX };
+            let has_enough = statuses.len() >= majority && statuses.iter().any(is_awaited);
+            let limit = if has_enough { grace } else { Duration::MAX };
             let Ok(Some((member, reply))) = timeout(limit, replies.recv()).await else {
                 return statuses;
             };
@@ -477,7 +496,8 @@ impl Promotion {
                 let follows = matches!(view.role_state, RoleState::Replica { connected: true, .. });
                 let last = to_wire(view.visible);
                 let filling = view.is_filling;
-                let impaired = self.disk.is_impaired() || view.failure().is_some();
+                let impaired =
+                    self.disk.is_impaired() || view.failure().is_some() || self.is_stopping();
                 let epoch = view.epoch.0;
                 MemberReply::Status { epoch, last, leads, follows, runs, filling, impaired }
             }

@@ -1,6 +1,5 @@
 //! Keeps a node connected to the bus: as the primary, or over a link to the source of its log.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,10 +9,10 @@ use replication::{Epoch, Index};
 use tokio::time::{sleep, timeout};
 
 use super::PUBSUB_PATH;
-use crate::config::STREAM_IDLE_TIMEOUT;
+use crate::config::{Role, STREAM_IDLE_TIMEOUT};
 use crate::peer::{ByteStream, Frames, PeerConnector, PeerError, Result, connect};
 use crate::pubsub::frames::{Broadcast, Downstream, Upstream};
-use crate::pubsub::{Connectivity, FrameQueue};
+use crate::pubsub::{Connectivity, FrameQueue, HANDOVER_TIMEOUT, StartAt};
 use crate::replica::ReplicaHandle;
 use crate::view::RoleState;
 
@@ -47,11 +46,40 @@ impl BusFollower {
                 }
                 continue;
             };
-            tokio::select! {
-                () = self.stay_connected(&source) => (),
-                () = self.changed_from(&source) => (),
-            }
+            self.run_generation(source).await;
             shared.bus.disconnect();
+        }
+    }
+
+    /// Stays connected to `source`, and to each successor to which it hands over.
+    async fn run_generation(&self, mut source: Source) {
+        let mut start = StartAt::NextMessage;
+        loop {
+            tokio::select! {
+                biased;
+                () = self.stay_connected(&source, start) => (),
+                () = self.changed_from(&source) => return,
+            }
+            let successor = timeout(HANDOVER_TIMEOUT, self.successor(source.epoch)).await;
+            let Ok(Some(successor)) = successor else { return };
+            source = successor;
+            start = StartAt::EpochStart;
+        }
+    }
+
+    /// Waits for the source that follows the epoch `ended`. Returns `None` if a message may be missed.
+    async fn successor(&self, ended: Epoch) -> Option<Source> {
+        self.replica.shared.bus.suspend();
+        let mut views = self.replica.shared.view.clone();
+        // A node that is the primary already may have delivered messages that it has not recorded.
+        if views.borrow().role == Role::Primary {
+            return None;
+        }
+        loop {
+            if let Some(source) = self.source().filter(|source| source.epoch > ended) {
+                return (source.epoch == ended.next()).then_some(source);
+            }
+            views.changed().await.ok()?;
         }
     }
 
@@ -77,24 +105,25 @@ impl BusFollower {
         }
     }
 
-    /// Never returns.
-    async fn stay_connected(&self, source: &Source) {
+    /// Returns only after the last message of the epoch.
+    async fn stay_connected(&self, source: &Source, start: StartAt) {
         let shared = &self.replica.shared;
         match &source.member {
-            None => shared.bus.connect(source.epoch, None),
+            None => shared.bus.connect(source.epoch, None, start),
             Some(member) if shared.config.redis.has_listener() => {
-                self.keep_link(member, source.epoch).await
+                return self.keep_link(member, source.epoch, start).await;
             }
             Some(_) => (),
         }
         std::future::pending().await
     }
 
-    /// Opens a new link to `member` whenever one ends. Never returns.
-    async fn keep_link(&self, member: &str, epoch: Epoch) {
+    /// Opens a new link to `member` whenever one fails, until the last message of the epoch.
+    async fn keep_link(&self, member: &str, epoch: Epoch, mut start: StartAt) {
         let bus = &self.replica.shared.bus;
         loop {
-            let Err(error) = self.follow(member, epoch).await;
+            let Err(error) = self.follow(member, epoch, start).await else { return };
+            start = StartAt::NextMessage;
             if matches!(error, PeerError::Status(StatusCode::NOT_FOUND)) {
                 if bus.connectivity() != Connectivity::Unsupported {
                     tracing::warn!(member, "Pub/Sub is unavailable until this member is upgraded");
@@ -109,8 +138,8 @@ impl BusFollower {
         }
     }
 
-    /// Opens a link to `member`, and delivers its messages until it fails.
-    async fn follow(&self, member: &str, epoch: Epoch) -> Result<Infallible> {
+    /// Opens a link to `member`, and delivers its messages until it fails or the epoch ends.
+    async fn follow(&self, member: &str, epoch: Epoch, start: StartAt) -> Result<()> {
         let shared = &self.replica.shared;
         let replication = &shared.config.replication;
         let mut members = replication.members.iter();
@@ -119,13 +148,18 @@ impl BusFollower {
         let queue = Arc::new(FrameQueue::default());
         let _closing = queue.close_on_drop();
         let group = replication.group.clone();
-        queue.push(Upstream::Hello { group, node: shared.node.clone(), epoch }.encode());
+        let node = shared.node.clone();
+        let hello = match start {
+            StartAt::NextMessage => Upstream::Hello { group, node, epoch },
+            StartAt::EpochStart => Upstream::Resume { group, node, epoch },
+        };
+        queue.push(hello.encode());
         let outbound = Arc::clone(&queue).into_stream(Upstream::KeepAlive.encode());
         let request = Request::post(PUBSUB_PATH);
         let response =
             connect::exchange(&member.peer_url, request, outbound, &self.connector).await?;
         let mut frames = Frames::new(response.into_body(), STREAM_IDLE_TIMEOUT);
-        self.receive(&mut frames, epoch, &queue).await
+        self.receive(&mut frames, epoch, &queue, start).await
     }
 
     async fn receive(
@@ -133,7 +167,8 @@ impl BusFollower {
         frames: &mut Frames<impl ByteStream>,
         epoch: Epoch,
         queue: &Arc<FrameQueue>,
-    ) -> Result<Infallible> {
+        start: StartAt,
+    ) -> Result<()> {
         let bus = &self.replica.shared.bus;
         loop {
             match frames.next().await? {
@@ -141,7 +176,7 @@ impl BusFollower {
                     if let Some(flags) = flags_override {
                         bus.deliver(&Broadcast::EventFlags(flags), Index::ZERO);
                     }
-                    bus.connect(epoch, Some(Arc::clone(queue)));
+                    bus.connect(epoch, Some(Arc::clone(queue)), start);
                 }
                 Downstream::Broadcast { after, broadcast } => {
                     self.wait_for_entry(after).await?;
@@ -150,6 +185,8 @@ impl BusFollower {
                 }
                 Downstream::Accepted => bus.on_accepted(),
                 Downstream::KeepAlive => (),
+                Downstream::Leaving => bus.hold_forwarding(),
+                Downstream::End => return Ok(()),
             }
             // One read can yield thousands of frames, whose subscribers need turns to write them.
             tokio::task::coop::consume_budget().await;

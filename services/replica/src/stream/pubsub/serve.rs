@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::STREAM_IDLE_TIMEOUT;
 use crate::peer::{ByteStream, Frames, HANDSHAKE_TIMEOUT, PeerError, Result};
-use crate::pubsub::FrameQueue;
 use crate::pubsub::frames::{Downstream, Upstream};
+use crate::pubsub::{FrameQueue, StartAt};
 use crate::replica::ReplicaHandle;
 
 /// Serves one link until it ends. `outbound` feeds the response body.
@@ -36,7 +36,11 @@ async fn run(
     outbound: &Arc<FrameQueue>,
 ) -> Result<Infallible> {
     let mut frames = Frames::new(inbound, STREAM_IDLE_TIMEOUT);
-    let Upstream::Hello { group, node, epoch } = frames.next().await? else {
+    let hello = frames.next().await?;
+    let is_resumed = matches!(hello, Upstream::Resume { .. });
+    let start = if is_resumed { StartAt::EpochStart } else { StartAt::NextMessage };
+    let (Upstream::Hello { group, node, epoch } | Upstream::Resume { group, node, epoch }) = hello
+    else {
         return Err(PeerError::Unexpected);
     };
     if group != replica.shared.config.replication.group {
@@ -47,7 +51,7 @@ async fn run(
     let mut connectivity = bus.watch_connectivity();
     let connected = connectivity.wait_for(|state| state.is_connected_in(epoch));
     let is_in_time = timeout(HANDSHAKE_TIMEOUT, connected).await.is_ok();
-    if !is_in_time || !bus.add_downstream(epoch, outbound) {
+    if !is_in_time || !bus.add_downstream(epoch, outbound, start) {
         return Err(PeerError::Timeout);
     }
     tracing::debug!(node, "a Pub/Sub link has started");
@@ -61,7 +65,7 @@ async fn run(
                 broadcast.yield_if_large().await;
             }
             Upstream::KeepAlive => (),
-            Upstream::Hello { .. } => return Err(PeerError::Unexpected),
+            Upstream::Hello { .. } | Upstream::Resume { .. } => return Err(PeerError::Unexpected),
         }
     }
 }
