@@ -263,3 +263,21 @@ async fn feeds_of_other_prefixes_read_no_entries_and_miss_no_change() {
     drop(feeds);
     node.stop().await;
 }
+
+#[tokio::test]
+async fn large_event_has_only_keys_of_each_feed() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_standalone(dir.path()).await;
+    let value = "x".repeat(50_000);
+    let put = |key| serde_json::json!({"op": "put", "key": key, "value": value});
+    let batch = serde_json::json!({"operations": [put("a1"), put("b1")]});
+    let written = send(http().post(format!("{}/v1/batch", node.url)).json(&batch)).await;
+    assert_eq!(written.status, StatusCode::OK);
+    for (prefix, keys) in [("a", &["a1"][..]), ("a1", &["a1"]), ("b", &["b1"]), ("", &["a1", "b1"])]
+    {
+        let url = format!("{}/v1/changes?from=0:0&prefix={prefix}", node.url);
+        let (id, event) = events(&url, None, 1).await.remove(0);
+        assert_eq!(id, written.header("x-session"));
+        assert_eq!(event["changes"], Value::from_iter(keys.iter().map(|key| put(key))));
+    }
+}
