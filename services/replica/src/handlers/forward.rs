@@ -44,6 +44,10 @@ pub(super) fn is_replica(replica: &ReplicaHandle) -> bool {
 
 /// Delay between attempts while there is no primary.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Interval at which a forwarded request checks that it still waits for the primary.
+const PRIMARY_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time in which the last responses of a replaced primary arrive, as after a switchover.
+const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs `attempt`, and retries it during a failover or a slot move.
 pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(
@@ -87,7 +91,37 @@ pub(super) async fn wait_before_retry(replica: &ReplicaHandle) {
 pub(super) async fn forward_to_primary(call: Call<'_>, body: Bytes) -> Result<Response> {
     let primary = primary_to_forward_to(call)?;
     charge_at_peer(&call.parts.extensions);
-    send(call, &call.replica.shared.forward, &primary, body).await.map(to_response)
+    tokio::select! {
+        biased;
+        reply = send(call, &call.replica.shared.forward, &primary, body) => reply.map(to_response),
+        () = lost_primary(call.replica, &primary) => Err(abandoned(call, &primary)),
+    }
+}
+
+/// Resolves shortly after `primary` has been replaced, or this node has been partitioned. A request on
+/// a dead connection would otherwise wait until its deadline.
+async fn lost_primary(replica: &ReplicaHandle, primary: &str) {
+    let is_replaced = || replica.primary_name().is_some_and(|current| current != primary);
+    loop {
+        tokio::time::sleep(PRIMARY_POLL_INTERVAL).await;
+        if is_replaced() || replica.is_in_minority() {
+            return tokio::time::sleep(LAST_RESPONSE_TIMEOUT).await;
+        }
+    }
+}
+
+/// Returns the error of a request that `primary` may have received. Only a read can be retried.
+fn abandoned(call: Call<'_>, primary: &str) -> Problem {
+    let cause = format!(
+        "`{primary}` has not responded, and is partitioned from this node or no longer the primary"
+    );
+    if call.parts.method.is_safe() {
+        return Problem::new(Code::NoLeader, format!("{cause}; retry shortly"));
+    }
+    Problem::new(
+        Code::Indeterminate,
+        format!("the request was forwarded and its outcome is unknown: {cause}"),
+    )
 }
 
 /// Returns the name of the primary. Fails if it is unknown, or if the request was already forwarded.

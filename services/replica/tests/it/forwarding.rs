@@ -115,3 +115,19 @@ async fn partitioned_primary_reports_no_lag_and_rejects_bounded_reads() {
     assert_eq!((eventual.text(), eventual.headers.get("x-lag-ms")), ("1", None));
     assert_eq!(send_expiring(bounded()).await.status, StatusCode::SERVICE_UNAVAILABLE);
 }
+
+#[tokio::test]
+async fn requests_forwarded_to_unresponsive_primary_end_when_it_is_replaced() {
+    let (cluster, old) = Cluster::elected(3).await;
+    let next = (old + 1) % 3;
+    assert_eq!(cluster.put(next, "key?ack=all", "1").await.status, 200);
+    cluster.link(old, testkit::Link::Paused);
+    let (get, put, ()) = tokio::join!(
+        cluster.get(next, "key?consistency=strong"),
+        cluster.put(next, "other", "2"),
+        cluster.promote(next),
+    );
+    assert_eq!(get.text(), "1");
+    assert_eq!(put.code(), "indeterminate");
+    assert!(put.text().contains("no longer the primary"), "{}", put.text());
+}
