@@ -60,7 +60,7 @@ async fn migrate(replica: &ReplicaHandle, groups: &Groups) {
         let owned_slots = view.slots.as_ref().map_or(0, |table| table.mine().len());
         groups.metrics().owned.set_count(owned_slots.into());
         if let Some(table) = &view.slots {
-            replica.shared.pins.release_finished_exports(&table.mine());
+            replica.shared.pins.release_finished_exports(table.mine());
         }
         if polls % POLLS_PER_REFRESH == 0 {
             groups.refresh().await;
