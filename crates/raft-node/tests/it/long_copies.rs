@@ -2,12 +2,15 @@
 //!
 //! The tests pause a copy with a limit of one byte per second, and let it advance step by step.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use consensus::{Change, Index, NodeId};
 use raft_node::{
     Config, Encode, Entry, Group, Groups, InitialMembership, RestoreError, StateMachine,
 };
 use resilience::copy_progress::CopyKind;
+use simulator::{Link, Machine, World};
 
 use super::backfill::{
     Cluster, Expected, GROUP, PayloadIndex, change, frequent_snapshots, leader, left_behind,
@@ -147,6 +150,68 @@ fn voter_is_not_throttled_at_either_end_after_leader_stops() {
         expected.put(&leader(&groups).await, 100).await;
         expected.check(&third).await;
         cluster.end().await;
+    });
+}
+
+/// The bandwidth of the link over which the survivor of a failure supplies the rest of a copy.
+const SURVIVOR_BYTES_PER_SECOND: u64 = 2 * MIB;
+
+/// Fails the member `failed` during the third member's backfill, while both ends are throttled. The
+/// group must commit nothing until the survivor has sent the rest, once and at the speed of its link.
+async fn assert_quorum_waits_for_rest_of_copy(world: &World, failed: usize, fail: fn(&Machine)) {
+    let (mut cluster, groups, mut expected) = left_behind(world, 300, 64 << 10).await;
+    let survivor = 1 - failed;
+    let source = cluster.slots[survivor].machine.clone();
+    let receiver = cluster.slots[2].machine.clone();
+    let link = Link { bytes_per_second: Some(SURVIVOR_BYTES_PER_SECOND), ..Link::LAN };
+    world.set_link(&source, &receiver, link);
+    let third = cluster.open(2, paused).await;
+    advance(cluster.groups(2), CopyKind::Backfill, 8 * MIB).await;
+    cluster.groups(survivor).set_copy_limit(1);
+
+    let stored = expected.bytes();
+    let copies = cluster.groups(2).copies();
+    let lacking = || stored.saturating_sub(copies.received_bytes(CopyKind::Backfill));
+    let rest = lacking();
+    assert!(rest > 6 * MIB, "the rest of the copy must outlast an election");
+    let sent_before = world.bytes_sent(&source, &receiver);
+    let before = groups[survivor].status().await.unwrap();
+    let deadline = world.now() + Duration::from_secs(rest / SURVIVOR_BYTES_PER_SECOND + 4);
+    fail(&cluster.slots[failed].machine);
+
+    while lacking() > MIB {
+        // This command changes no state, so its outcome may stay unknown.
+        let proposal = groups[survivor].propose(Bytes::from_static(b"take 0"));
+        let interval = Duration::from_millis(50);
+        let _unknown = tokio::time::timeout(interval, proposal).await;
+        let status = groups[survivor].status().await.unwrap();
+        assert!(status.commit <= before.last, "the incomplete member has acknowledged an entry");
+        let is_elected = status.term > before.term && status.leader.is_some();
+        assert!(!is_elected, "the incomplete member has voted");
+        assert!(world.now() < deadline, "{} of {rest} bytes are left", lacking());
+        tokio::time::sleep(interval).await;
+    }
+    let members = [groups[survivor].clone(), third];
+    expected.put(&leader(&members).await, 100).await;
+    assert!(world.now() < deadline + Duration::from_secs(2), "writes resume after the copy");
+    let sent = world.bytes_sent(&source, &receiver) - sent_before;
+    assert!(sent <= rest + 3 * MIB, "sent {sent} bytes for {rest}");
+    expected.check(&members[1]).await;
+    cluster.stop(survivor).await;
+    cluster.stop(2).await;
+}
+
+#[test]
+fn backfill_resumes_from_survivor_and_delays_vote_after_leader_fails() {
+    for fail in [Machine::kill, Machine::cut_power] {
+        simulator::test(async |world| assert_quorum_waits_for_rest_of_copy(&world, 0, fail).await);
+    }
+}
+
+#[test]
+fn backfill_delays_acknowledgement_after_other_follower_fails() {
+    simulator::test(async |world| {
+        assert_quorum_waits_for_rest_of_copy(&world, 1, Machine::kill).await;
     });
 }
 
