@@ -15,8 +15,8 @@ use super::batch::LogCommand;
 use super::producers::{Fenced, Producer, SequenceCheck};
 use super::transactions;
 use super::{
-    AppendBatch, CleanerCommand, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand,
-    RecordSequence, RetentionRules, State, Times,
+    AppendBatch, CleanerCommand, DedupBatch, Keyed, KeyedRecord, Offsets, Partition,
+    PartitionCommand, RecordSequence, RetentionRules, State, Times,
 };
 use crate::config::{Retention, SubscriptionConfig};
 use crate::dedup::IdempotencyKey;
@@ -248,6 +248,11 @@ impl Partition {
     ) -> PartitionReply {
         let state = &mut self.state;
         state.results.expire(state.now);
+        if let Some(key) = &key
+            && let Some(identity) = DedupBatch::decode(&key.key)
+        {
+            return self.publish_with_ids(index, key, &identity, batch);
+        }
         if let Some(reply) = key.as_ref().and_then(|key| key.reply_to_retry(&state.results)) {
             // The entry has records that were not appended, so no span may cover it.
             if !mutants::is(Mutant::RepeatInSpan) {

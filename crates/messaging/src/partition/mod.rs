@@ -9,6 +9,7 @@ mod batch;
 mod chunk;
 mod clean;
 mod cleaner_command;
+mod dedup_batch;
 mod export;
 mod extension;
 mod kafka_header;
@@ -51,6 +52,9 @@ pub use apply::{PartitionReply, Published};
 pub use batch::{AppendBatch, BatchFormat, BatchInfo, BatchOrigin};
 pub use chunk::{Chunk, ChunkScanner, Content};
 pub(crate) use cleaner_command::{ChunkHeader, CleanerCommand, Rewrite};
+/// This item is internal to Quartet.
+#[doc(hidden)]
+pub use dedup_batch::DedupBatch;
 pub use export::PartitionDraft;
 use extension::{Extension, with_redriven_entries};
 use log_state::LogState;

@@ -42,6 +42,7 @@ pub enum Feature {
     GuardedWrites,
     DeadLetterSources,
     TransactionEpochs,
+    BatchedIds,
 }
 
 impl Feature {
@@ -75,6 +76,7 @@ impl Feature {
             Self::GuardedWrites => (14, "conditional writes of this resource"),
             Self::DeadLetterSources => (14, "queries for the sources of dead letters"),
             Self::TransactionEpochs => (14, "version 2 of Kafka's transaction protocol"),
+            Self::BatchedIds => (14, "batches with deduplication IDs"),
         }
     }
 
@@ -122,7 +124,7 @@ mod tests {
     use messaging::extension::{ExtensionCommand, Purge};
     use messaging::frame::{self, Records};
     use messaging::ids::RequestId;
-    use messaging::partition::AppendBatch;
+    use messaging::partition::{AppendBatch, DedupBatch};
     use messaging::queue::{OutboxCommand, QueueOptions};
     use messaging::skip::SkipIds;
     use messaging::{capture, cleaner, dedup, relocation, routing};
@@ -150,6 +152,7 @@ mod tests {
             (Feature::Captures, capture::VERSION),
             (Feature::Outbox, OutboxCommand::VERSION),
             (Feature::RequestDigests, dedup::VERSION),
+            (Feature::BatchedIds, DedupBatch::VERSION),
         ];
         for (feature, version) in formats {
             assert_eq!(feature.version(), version, "{feature:?}");

@@ -128,6 +128,7 @@ impl PeerOps {
             OpKind::Question => self.run::<request_reply::ReplyAddressQuery>(group, op),
             OpKind::QueueKeyReuse => self.run::<QueueKeyReuse>(group, op),
             OpKind::PartitionKeyReuse => self.run::<PartitionKeyReuse>(group, op),
+            OpKind::DedupLookup => self.run::<topics::dedup_lookup::DedupLookup>(group, op),
             OpKind::DeadLetterSources => {
                 self.run::<queues::dead_letter_sources::SourcesQuery>(group, op)
             }

@@ -17,6 +17,7 @@
 
 mod admin;
 mod batcher;
+mod dedup_plan;
 pub(crate) mod direct;
 pub(crate) mod freshness;
 mod partition_batch;

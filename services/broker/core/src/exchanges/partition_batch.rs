@@ -1,16 +1,20 @@
 //! Stores the batch of a batcher in a partition of a topic.
 
+use std::collections::BTreeMap;
+
 use messaging::frame::Record;
 use messaging::ids::Name;
-use messaging::partition::Producer;
+use messaging::partition::{DedupBatch, Fenced, Producer};
 
 use super::Exchanges;
 use super::batcher::{PendingCopy, drop_unbound, finish, finish_stored};
+use super::dedup_plan::DedupPlan;
 use super::direct::Position;
 use super::ticket::Outcome;
 use crate::directory::TopicHandle;
 use crate::error::{LogError, MessageError};
-use crate::topics::publish::Appended;
+use crate::features::Feature;
+use crate::topics::dedup_lookup::DedupLookup;
 
 impl Exchanges {
     /// Records an outcome for every copy. A publish is atomic, so a batch with a message that the
@@ -26,56 +30,113 @@ impl Exchanges {
         drop_unbound(&mut batch, partition.map(|partition| partition.id()));
         let Some(topic) = topic else { return };
         let mut max_len = batch.len();
+        let mut may_batch_ids = self.node.directory().supports(Feature::BatchedIds);
         while !batch.is_empty() {
-            let len = entry_len(&batch[..max_len.min(batch.len())]);
-            match self.append_copies(&topic, number, &batch[..len]).await {
-                Ok((appended, is_duplicate)) => {
-                    finish_stored(&mut batch, len, Position::in_partition(appended, is_duplicate));
-                }
+            let copies = &batch[..max_len.min(batch.len())];
+            let batches_ids = may_batch_ids && copies.iter().any(|copy| dedup_id(copy).is_some());
+            let len = if batches_ids { copies.len() } else { entry_len(copies) };
+            let result = if batches_ids {
+                Box::pin(self.append_new_copies(&topic, number, copies)).await
+            } else {
+                self.append_copies(&topic, number, &copies[..len]).await
+            };
+            match result {
+                Ok(positions) => finish_stored(&mut batch, len, positions.into_iter()),
                 Err(
                     MessageError::NoKey(_)
                     | MessageError::ExceedsBatchSize { .. }
                     | MessageError::ExceedsRetention { .. }
                     | MessageError::Log(LogError::TooLarge { .. }, _),
                 ) if len > 1 => max_len = len / 2,
+                // The entry of a single message with an ID needs no producer.
+                Err(MessageError::Fenced { fenced: Fenced::TooMany, .. }) if batches_ids => {
+                    may_batch_ids = false;
+                }
                 Err(error) => finish(&mut batch, len, &Outcome::of_error(error)),
             }
         }
     }
 
-    /// Also returns whether the deduplication ID of a copy has made it a duplicate.
+    /// Appends one copy with a deduplication ID, or any number without.
     async fn append_copies(
         &self,
         topic: &TopicHandle,
         number: u32,
         copies: &[PendingCopy],
-    ) -> Result<(Appended, bool), MessageError> {
+    ) -> Result<Vec<Position>, MessageError> {
         let first = &copies[0].ticket;
         if let Some(id) = &first.outgoing.dedup_id {
             let propose = || self.topics.append_with_id(topic, number, id, &first.record);
-            return Box::pin(self.propose_with_retries(first.accepted_at, true, propose)).await;
+            let (appended, is_duplicate) =
+                Box::pin(self.propose_with_retries(first.accepted_at, true, propose)).await?;
+            return Ok(Position::in_partition(appended, is_duplicate).collect());
         }
-        let mut records: Vec<Record> = Vec::with_capacity(copies.len());
-        for PendingCopy { ticket, .. } in copies {
-            let mut record = ticket.record.clone();
-            if record.envelope.key.is_none() {
-                record.envelope.key = ticket.route.topic_key().map(str::to_owned);
-            }
-            records.push(record);
-        }
-        // Each batch is a new epoch of this process, which fences the late copies of earlier ones.
-        let id = format!("quartet.exchanges.{:x}", self.batchers.run);
-        let producer = Producer { id, epoch: self.batchers.next_number(), seq: 0 };
+        let records: Vec<_> = copies.iter().map(topic_record).collect();
+        let producer = self.next_producer();
         let propose = || self.topics.append_records(topic, number, producer.clone(), &records);
         let (appended, _is_retry) =
             self.propose_with_retries(first.accepted_at, true, propose).await?;
-        Ok((appended, false))
+        Ok(Position::in_partition(appended, false).collect())
+    }
+
+    /// Appends the copies that are not duplicates in one entry, and returns the positions of all.
+    ///
+    /// Duplicates are rare, so the first attempt assumes that the partition knows none of the IDs. A
+    /// third attempt is needed only if another broker stores one of them meanwhile.
+    async fn append_new_copies(
+        &self,
+        topic: &TopicHandle,
+        number: u32,
+        copies: &[PendingCopy],
+    ) -> Result<Vec<Position>, MessageError> {
+        let partition = topic.partition(number)?;
+        let accepted_at = copies[0].ticket.accepted_at;
+        let all_ids: Vec<_> = copies.iter().map(dedup_id).collect();
+        let mut stored = BTreeMap::new();
+        loop {
+            let plan = DedupPlan::new(&all_ids, &stored);
+            if plan.new.is_empty() {
+                return Ok(plan.positions(number, 0));
+            }
+            let records: Vec<_> =
+                plan.new.iter().map(|index| topic_record(&copies[*index])).collect();
+            let ids = plan.new.iter().map(|index| all_ids[*index]).collect();
+            let producer = self.next_producer();
+            let identity = DedupBatch { sender: &producer.id, number: producer.epoch, ids };
+            let propose = || self.topics.append_with_ids(topic, number, &identity, &records);
+            if let Some(appended) = self.propose_with_retries(accepted_at, true, propose).await? {
+                return Ok(plan.positions(number, appended.first));
+            }
+            let ids = identity.ids.into_iter().flatten().map(str::to_owned).collect();
+            let lookup = DedupLookup { ids };
+            let query = || self.router.run(partition, lookup.clone());
+            stored.extend(self.propose_with_retries(accepted_at, true, query).await?);
+        }
+    }
+
+    /// Each batch is a new epoch of this process, which fences the late copies of earlier ones.
+    fn next_producer(&self) -> Producer {
+        let id = format!("quartet.exchanges.{:x}", self.batchers.run);
+        Producer { id, epoch: self.batchers.next_number(), seq: 0 }
     }
 }
 
-/// Returns the number of leading copies that can share a log entry. A partition deduplicates whole
-/// entries, so a copy with a deduplication ID needs its own.
+fn dedup_id(copy: &PendingCopy) -> Option<&str> {
+    copy.ticket.outgoing.dedup_id.as_deref()
+}
+
+/// Returns the record of a copy. The routing key stands in for a missing key.
+fn topic_record(PendingCopy { ticket, .. }: &PendingCopy) -> Record {
+    let mut record = ticket.record.clone();
+    if record.envelope.key.is_none() {
+        record.envelope.key = ticket.route.topic_key().map(str::to_owned);
+    }
+    record
+}
+
+/// Returns the number of leading copies that can share a log entry without [`Feature::BatchedIds`]. A
+/// copy with a deduplication ID then needs its own.
 fn entry_len(copies: &[PendingCopy]) -> usize {
-    let with_id = copies.iter().position(|copy| copy.ticket.outgoing.dedup_id.is_some());
+    let with_id = copies.iter().position(|copy| dedup_id(copy).is_some());
     with_id.map_or(copies.len(), |position| position.max(1))
 }

@@ -152,6 +152,7 @@ pub(crate) enum OpKind {
     PartitionKeyReuse,
     DeadLetterSources,
     WriteCatalogGuarded,
+    DedupLookup,
 }
 
 /// The replica that can execute an operation.

@@ -3,6 +3,7 @@
 pub(crate) mod all_partitions;
 pub mod batches;
 pub mod compression;
+pub(crate) mod dedup_lookup;
 mod dry_run;
 pub mod fanout;
 pub mod fetch;

@@ -10,8 +10,8 @@ use messaging::frame::{self, Envelope, Record, RecordSize, Records};
 use messaging::ids::{Name, Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
 use messaging::partition::{
-    DEDUP_ID_PREFIX, Fenced, Key, KeyedRecord, MovedSources, PartitionCommand, PartitionReply,
-    Producer, Published,
+    DEDUP_ID_PREFIX, DedupBatch, Fenced, Key, KeyedRecord, MovedSources, PartitionCommand,
+    PartitionReply, Producer, Published,
 };
 use sha2::{Digest as _, Sha256};
 use telemetry::trace::TraceContext;
@@ -205,6 +205,23 @@ impl Topics {
         self.append_encoded(topic, partition, std::slice::from_ref(record), None, encode).await
     }
 
+    /// Like [`Self::append_records`], for records with deduplication IDs. Returns `None`, and appends
+    /// nothing, if the partition knows one of the IDs.
+    pub(crate) async fn append_with_ids(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        identity: &DedupBatch<'_>,
+        records: &[Record],
+    ) -> Result<Option<Appended>, MessageError> {
+        let encode = |part: Part| {
+            identity.payload(|key| part.payload(topic, self.node.now_ms(), Some(key), None))
+        };
+        let (appended, _is_retry) =
+            self.append_encoded(topic, partition, records, None, encode).await?;
+        Ok((appended.count > 0).then_some(appended))
+    }
+
     /// Appends forwarded or dead-lettered records to one partition, unless it has them already. Fails
     /// with [`MessageError::IdempotencyMismatch`] if it has only some of them.
     pub(crate) async fn append_moved(
@@ -250,7 +267,7 @@ impl Topics {
         let payload = encode(part);
         let retry = Retry::Here(Deduplication::Keyed);
         let receipt = self.append_to(topic, partition, payload, retry, &mut ServedBy::None).await?;
-        if receipt.repeated.is_none() {
+        if receipt.repeated.is_none() && receipt.appended.count > 0 {
             topic.metrics.sent(receipt.appended.count, self.node.clock.now() - start);
         }
         Ok((receipt.appended, receipt.repeated.is_some()))

@@ -8,4 +8,5 @@ mod client;
 mod cluster;
 mod connections;
 mod limits;
+mod message_ids;
 mod messages;
