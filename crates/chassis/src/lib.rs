@@ -14,7 +14,7 @@
 //! | Middleware | `layers`, [`budget`] (body memory), [`rate_limit`], [`deadline`], [`limit_overrides`], [`api_conventions`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
 //! | Requests | [`extract`], `options`, `resource` (entity tags, dry runs), `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
-//! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`], [`paging`] |
+//! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`], [`paging`], `payload` (shared payloads) |
 //! | Observability | [`access_log`], [`operation_span`], `background` (untraced requests), [`wal_metrics`], [`disk_metrics`], [`group_health`], [`jobs`] (background jobs), [`copy_progress`], [`archive_status`] |
 //! | Stored data | [`scrub`] (background verification), [`offline`] (`verify-data`, `salvage`), `in_place_file` |
 //! | Time | [`clock`], [`clock_file`] (service time across restarts) |
@@ -77,6 +77,8 @@ pub mod operation_span;
 pub mod operations;
 mod options;
 pub mod paging;
+#[doc(hidden)]
+pub mod payload;
 pub mod per_ip_limit;
 pub mod problem;
 mod process;

@@ -44,6 +44,19 @@ impl MessageEncoder {
     /// Appends a message to `out`.
     #[inline]
     pub fn encode(&self, message: &Message<'_>, out: &mut Vec<u8>) {
+        let headers = self.encode_line(message, out);
+        if !headers.is_empty() {
+            out.extend_from_slice(headers);
+        }
+        out.extend_from_slice(message.payload);
+        out.extend_from_slice(b"\r\n");
+    }
+
+    /// Appends the first line of a message. The returned headers, the payload and a line end must
+    /// follow it. This item is internal to Quartet.
+    #[doc(hidden)]
+    #[inline]
+    pub fn encode_line<'a>(&self, message: &Message<'a>, out: &mut Vec<u8>) -> &'a [u8] {
         let has_headers = self.sends_headers && !message.headers.is_empty();
         if has_headers {
             out.push(b'H');
@@ -60,13 +73,12 @@ impl MessageEncoder {
             out.push(b' ');
             append_number(message.size(), out);
             out.extend_from_slice(b"\r\n");
-            out.extend_from_slice(message.headers);
+            message.headers
         } else {
             append_number(message.payload.len(), out);
             out.extend_from_slice(b"\r\n");
+            &[]
         }
-        out.extend_from_slice(message.payload);
-        out.extend_from_slice(b"\r\n");
     }
 }
 

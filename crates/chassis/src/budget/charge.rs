@@ -3,9 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
+use super::shared::SharedPayloads;
 use super::{Budget, SMALL_BYTES, Tier, scope};
+use crate::payload::is_large;
 use crate::problem::Problem;
 
 /// The longest wait of [`Charge::wait_for`].
@@ -19,18 +22,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Charge {
     /// `None` outside a request, where nothing is charged.
     budget: Option<Budget>,
+    /// The size of the buffer without its shared payloads.
     bytes: u64,
+    shared: Option<Box<SharedPayloads>>,
 }
 
 impl Charge {
     /// Creates an empty charge against the budget of the request that is being served, if any.
     #[must_use]
     pub fn current() -> Self {
-        Self { budget: scope::budget(), bytes: 0 }
+        Self { budget: scope::budget(), bytes: 0, shared: None }
     }
 
     pub(crate) fn new(budget: Budget) -> Self {
-        Self { budget: Some(budget), bytes: 0 }
+        Self { budget: Some(budget), bytes: 0, shared: None }
     }
 
     pub(super) fn budget(&self) -> Option<&Budget> {
@@ -79,9 +84,60 @@ impl Charge {
         }
     }
 
-    pub(crate) fn try_resize(&mut self, bytes: u64, tier: Tier) -> bool {
+    /// Declares a payload that the following sizes include, and that other buffers may also hold. It is
+    /// charged once for all of them, until [`Self::unshare`] or a size of 0. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn share(&mut self, payload: &Bytes) {
+        self.share_in(payload, Tier::of(self.bytes + self.shared_bytes() + payload.len() as u64));
+    }
+
+    /// A payload that is small or does not fit is left to the next resize.
+    pub(crate) fn share_in(&mut self, payload: &Bytes, tier: Tier) {
+        if is_large(payload.len())
+            && let Some(budget) = &self.budget
+        {
+            self.shared.get_or_insert_default().add(budget, payload, tier);
+        }
+    }
+
+    /// Declares that a payload has left the buffer. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn unshare(&mut self, payload: &Bytes) {
+        if let (Some(budget), Some(shared)) = (&self.budget, &mut self.shared) {
+            shared.remove(budget, payload);
+        }
+    }
+
+    /// Returns the size of the payloads that are charged as shared. This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shared_bytes(&self) -> u64 {
+        self.shared.as_ref().map_or(0, |shared| shared.bytes())
+    }
+
+    /// Shares `payloads` and resizes the charge, or else leaves it unchanged.
+    pub(crate) fn try_resize_with(&mut self, bytes: u64, payloads: &[Bytes], tier: Tier) -> bool {
+        let count = self.shared.as_ref().map_or(0, |shared| shared.count());
+        for payload in payloads {
+            self.share_in(payload, tier);
+        }
+        let fits = self.try_resize(bytes, tier);
+        if !fits && let (Some(budget), Some(shared)) = (&self.budget, &mut self.shared) {
+            shared.truncate(budget, count);
+        }
+        fits
+    }
+
+    pub(crate) fn try_resize(&mut self, mut bytes: u64, tier: Tier) -> bool {
         let Some(budget) = &self.budget else { return true };
-        if bytes > self.bytes && !budget.acquire(self.bytes, bytes - self.bytes, tier) {
+        let mut charged = self.bytes;
+        if let Some(mut shared) = self.shared.take_if(|_| bytes == 0) {
+            shared.truncate(budget, 0);
+        } else if let Some(shared) = &self.shared {
+            charged += shared.bytes();
+            bytes = billable(bytes.saturating_sub(shared.bytes()));
+        }
+        if bytes > self.bytes && !budget.acquire(charged, bytes - self.bytes, tier) {
             return false;
         }
         if bytes < self.bytes {
@@ -144,6 +200,26 @@ mod tests {
         assert!(charge(&budget, SMALL_BYTES).is_some());
         drop((large, medium));
         assert_eq!((budget.used(), budget.0.rejections.get()), (0, 6));
+    }
+
+    #[test]
+    fn shared_payload_is_charged_once_until_last_buffer_releases_it() {
+        let budget = Budget::new(2 * MIB, &Registry::default());
+        let payload = Bytes::from(vec![0; MIB as usize]);
+        let mut charges = [(); 10].map(|()| budget.charge());
+        for charge in &mut charges {
+            charge.share(&payload);
+            assert!(charge.resize(MIB + 100).is_ok());
+        }
+        assert_eq!(budget.used(), MIB);
+        let other = [payload.clone(), vec![1; MIB as usize].into()];
+        let _unrelated = charge(&budget, MIB / 2).unwrap();
+        let mut rejected = budget.charge();
+        assert!(!rejected.try_resize_with(2 * MIB, &other, Tier::Large));
+        charges[0].unshare(&payload);
+        assert_eq!(budget.used_by_payloads(), MIB);
+        drop(charges);
+        assert_eq!(budget.used(), MIB / 2);
     }
 
     #[test]

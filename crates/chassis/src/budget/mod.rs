@@ -12,6 +12,7 @@
 mod charge;
 pub(crate) mod response;
 mod scope;
+mod shared;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,6 +28,9 @@ use crate::problem::Problem;
 pub use charge::Charge;
 pub(crate) use charge::billable;
 pub(crate) use scope::{Scope, with_missing_permission};
+/// This item is internal to Quartet.
+#[doc(hidden)]
+pub use scope::{mark_progress, try_reserve_shared};
 pub use scope::{mark_read_only, reserve, reserve_for_write, reserved, try_reserve};
 
 /// Bodies up to this size are not charged, and the limits on connections and requests bound their sum.
@@ -85,9 +89,11 @@ struct Shared {
     waiters: AtomicUsize,
     released: Notify,
     rejections: Counter,
-    /// Reference counts of the large frames that streams hold, by address and length. A frame that
+    /// Reference counts of the large frames that buffers hold, by location and occurrence. A frame that
     /// is sent to many subscribers is charged once.
-    frames: Mutex<HashMap<(usize, usize), usize>>,
+    frames: Mutex<HashMap<(shared::Location, usize), usize>>,
+    /// The total size of those frames.
+    frame_bytes: AtomicU64,
     /// One route hash for each response that overdraws the budget.
     overdrawn_routes: Mutex<Vec<u64>>,
 }
@@ -119,6 +125,7 @@ impl Budget {
             released: Notify::new(),
             rejections,
             frames: Mutex::default(),
+            frame_bytes: AtomicU64::new(0),
             overdrawn_routes: Mutex::default(),
         }));
         let limit_gauge = metrics

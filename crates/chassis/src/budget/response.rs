@@ -3,7 +3,6 @@
 //! hyper drops a body as soon as it has queued the last frame, so the charge is attached to the frames:
 //! it is released when hyper drops them.
 
-use std::collections::hash_map::Entry;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -17,6 +16,7 @@ use http_body::{Frame, SizeHint};
 use mutex::Mutex;
 
 use super::{Budget, Charge, SMALL_BYTES, Scope, Tier};
+use crate::payload::SharedFrames;
 use crate::problem::Problem;
 
 /// A buffered response is sent in frames of this size, so that its progress is visible.
@@ -103,35 +103,7 @@ impl Drop for TrackedFrame {
         self.unsent.frames.fetch_sub(1, Relaxed);
         self.unsent.stalled_ms.store(0, Relaxed);
         if matches!(self.charge, FrameCharge::Shared) {
-            self.unsent.budget.release_shared(&self.data);
-        }
-    }
-}
-
-impl Budget {
-    /// Charges a frame once for all streams that send the same memory, as the subscribers of one event do.
-    fn acquire_shared(&self, data: &Bytes, tier: Tier) -> bool {
-        match self.0.frames.lock().entry((data.as_ptr().addr(), data.len())) {
-            Entry::Occupied(mut holders) => *holders.get_mut() += 1,
-            Entry::Vacant(slot) => {
-                if !self.acquire(0, data.len() as u64, tier) {
-                    return false;
-                }
-                slot.insert(1);
-            }
-        }
-        true
-    }
-
-    fn release_shared(&self, data: &Bytes) {
-        let mut frames = self.0.frames.lock();
-        let Entry::Occupied(mut holders) = frames.entry((data.as_ptr().addr(), data.len())) else {
-            return;
-        };
-        *holders.get_mut() -= 1;
-        if *holders.get() == 0 {
-            holders.remove();
-            self.release(data.len() as u64);
+            self.unsent.budget.release_shared(&self.data, 0);
         }
     }
 }
@@ -145,9 +117,12 @@ pub(crate) fn buffered(
 ) -> Result<Response, Problem> {
     let mut charge = Charge::new(budget.clone());
     let tier = if matches!(effect, Effect::Peer) { Tier::Peer } else { Tier::of(len) };
+    let SharedFrames(frames) = response.extensions_mut().remove().unwrap_or_default();
     let route = match effect {
-        _ if charge.try_resize(len, tier) => None,
-        Effect::Write { route } if charge.try_resize(len, Tier::Overdraft) => Some(route),
+        _ if charge.try_resize_with(len, &frames, tier) => None,
+        Effect::Write { route } if charge.try_resize_with(len, &frames, Tier::Overdraft) => {
+            Some(route)
+        }
         Effect::Write { .. } | Effect::Peer => return Err(budget.discard()),
         Effect::None => return Err(budget.reject()),
     };
@@ -229,7 +204,7 @@ impl StreamedBody {
             return Ok(self.unsent.track(data, FrameCharge::Own { _charge: charge }));
         }
         let tier = if self.is_resumable { Tier::of(len) } else { Tier::Overdraft };
-        if !budget.acquire_shared(&data, tier) {
+        if !budget.acquire_shared(&data, 0, tier) {
             return Err(budget.reject());
         }
         Ok(self.unsent.track(data, FrameCharge::Shared))

@@ -5,6 +5,9 @@
 
 use std::cell::RefCell;
 
+use bytes::Bytes;
+use tokio::time::Instant;
+
 use super::charge::billable;
 use super::{Budget, Charge, Tier};
 use crate::problem::Problem;
@@ -20,14 +23,16 @@ struct Reservation {
     /// The sum of all reservations, including those that are too small to be charged.
     bytes: u64,
     is_read_only: bool,
+    /// See [`mark_progress`].
+    progressed_at: Option<Instant>,
     /// See [`crate::auth::set_missing_permission`]. It shares this scope, which every request enters.
     missing_permission: Option<String>,
 }
 
 impl Reservation {
-    fn grow(&mut self, more: u64, tier: fn(u64) -> Tier) -> bool {
+    fn grow(&mut self, more: u64, payloads: &[Bytes], tier: fn(u64) -> Tier) -> bool {
         let bytes = self.bytes.saturating_add(more);
-        let fits = self.charge.try_resize(billable(bytes), tier(bytes));
+        let fits = self.charge.try_resize_with(billable(bytes), payloads, tier(bytes));
         if fits {
             self.bytes = bytes;
         }
@@ -42,7 +47,13 @@ pub(crate) struct Scope(Option<Reservation>);
 impl Scope {
     pub(crate) fn new(budget: Budget) -> Self {
         let charge = Charge::new(budget);
-        Self(Some(Reservation { charge, bytes: 0, is_read_only: false, missing_permission: None }))
+        Self(Some(Reservation {
+            charge,
+            bytes: 0,
+            is_read_only: false,
+            progressed_at: None,
+            missing_permission: None,
+        }))
     }
 
     /// Calls `work` with this scope as the current one.
@@ -71,6 +82,10 @@ impl Scope {
             reservation.charge.try_resize(0, Tier::Small);
             reservation.bytes = 0;
         }
+    }
+
+    pub(crate) fn progressed_at(&self) -> Option<Instant> {
+        self.0.as_ref()?.progressed_at
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
@@ -106,7 +121,22 @@ pub fn reserve(bytes: u64) -> Result<(), Problem> {
 /// Like [`reserve`], for a caller that can fall back to a smaller result. No rejection is counted.
 #[must_use]
 pub fn try_reserve(bytes: u64) -> bool {
-    with_current(|reservation| reservation.grow(bytes, Tier::of)).unwrap_or(true)
+    try_reserve_shared(bytes, &[])
+}
+
+/// Like [`try_reserve`], for `bytes` that include `payloads`, which other results may also hold.
+/// This item is internal to Quartet.
+#[doc(hidden)]
+#[must_use]
+pub fn try_reserve_shared(bytes: u64, payloads: &[Bytes]) -> bool {
+    with_current(|reservation| reservation.grow(bytes, payloads, Tier::of)).unwrap_or(true)
+}
+
+/// Restarts the timeout of the current request, which has completed a step of long work. A deadline
+/// of the client still applies. This item is internal to Quartet.
+#[doc(hidden)]
+pub fn mark_progress() {
+    with_current(|reservation| reservation.progressed_at = Some(Instant::now()));
 }
 
 /// Like [`reserve`], for the result of a write that may have been applied. It may overdraw the budget.
@@ -114,7 +144,8 @@ pub fn try_reserve(bytes: u64) -> bool {
 /// # Errors
 /// 504 `indeterminate` if the overdraft is exhausted as well.
 pub fn reserve_for_write(bytes: u64) -> Result<(), Problem> {
-    if with_current(|reservation| reservation.grow(bytes, |_| Tier::Overdraft)).unwrap_or(true) {
+    if with_current(|reservation| reservation.grow(bytes, &[], |_| Tier::Overdraft)).unwrap_or(true)
+    {
         return Ok(());
     }
     budget().map_or(Ok(()), |budget| Err(budget.discard()))

@@ -175,7 +175,8 @@ impl Admission {
             if is_expired {
                 return Poll::Ready(timeout::expired(*effect).into_response());
             }
-            ready!(timeout.poll(|| body_limit.as_ref()?.last_data(), cx));
+            let last_data = || body_limit.as_ref()?.last_data();
+            ready!(timeout.poll(|| last_data().max(meter.scope.progressed_at()), cx));
             // A handler that observes the same deadline has a more precise error, such as the upstream
             // that did not respond, so it is polled once more.
             is_expired = true;

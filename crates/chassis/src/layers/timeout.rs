@@ -41,7 +41,7 @@ impl Timeout {
         Self { timer: Timer::new(deadline), restart }
     }
 
-    /// Is ready once the time is up. `last_data` returns the last progress of the request body.
+    /// Is ready once the time is up. `last_data` returns the last progress of the request body or the handler.
     pub(super) fn poll(
         &mut self,
         last_data: impl Fn() -> Option<Instant>,

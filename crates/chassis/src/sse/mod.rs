@@ -1,6 +1,7 @@
 //! Server-sent events (SSE): streaming responses that end on drain and that clients resume by event
 //! ID.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -18,6 +19,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 pub use shared_batch::SharedBatch;
 
 mod shared_batch;
+mod shared_event;
 
 /// A comment is sent after this much idle time, which keeps proxies from closing the stream and
 /// detects disconnected clients.
@@ -35,8 +37,14 @@ pub struct Event {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Content {
-    Fields { name: Option<String>, data: String, retry: Option<Duration> },
+    Fields {
+        name: Option<String>,
+        data: String,
+        retry: Option<Duration>,
+    },
     Encoded(Encoded),
+    /// The wire format, with large payloads that other streams share.
+    Parts(Vec<Bytes>),
 }
 
 /// An event in wire format without its ID, encoded once for many streams.
@@ -145,6 +153,7 @@ impl Content {
     fn write(&self, text: &mut BytesMut) {
         let (name, data, retry) = match self {
             Self::Encoded(Encoded(encoded)) => return text.extend_from_slice(encoded),
+            Self::Parts(parts) => return text.extend_from_slice(&parts.concat()),
             Self::Fields { name, data, retry } => (name, data, retry),
         };
         text.reserve(data.len() + 64);
@@ -187,7 +196,7 @@ pub fn response(
 ) -> Response {
     let body = EventStream {
         events,
-        pending: Bytes::new(),
+        pending: VecDeque::new(),
         draining: draining.clone().cancelled_owned(),
         keep_alive: sleep(KEEP_ALIVE),
         idle_since: Instant::now(),
@@ -214,7 +223,7 @@ pin_project! {
         #[pin]
         events: S,
         // Encoded events that must be sent before any others.
-        pending: Bytes,
+        pending: VecDeque<Bytes>,
         #[pin]
         draining: WaitForCancellationFutureOwned,
         #[pin]
@@ -241,7 +250,10 @@ impl<S: Stream<Item: Into<Chunk>>> Body for EventStream<S> {
             // An immediate comment confirms the connection to the client and flushes proxy buffers.
             return Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(b": open\n\n")))));
         }
-        let text = if this.draining.as_mut().poll(cx).is_ready() {
+        // A comment must not interrupt an event.
+        let text = if let Some(part) = this.pending.pop_front() {
+            part
+        } else if this.draining.as_mut().poll(cx).is_ready() {
             *this.ended = true;
             Bytes::from_static(b": draining, reconnect\n\n")
         } else {
@@ -277,24 +289,18 @@ fn poll_keep_alive(mut timer: Pin<&mut Sleep>, since: Instant, cx: &mut Context<
 /// `ended` at the end of the stream.
 fn ready_events<S: Stream<Item: Into<Chunk>>>(
     mut events: Pin<&mut S>,
-    pending: &mut Bytes,
+    pending: &mut VecDeque<Bytes>,
     ended: &mut bool,
     cx: &mut Context<'_>,
 ) -> Option<Bytes> {
-    if !pending.is_empty() {
-        return Some(std::mem::take(pending));
-    }
     let mut text = BytesMut::new();
-    while text.len() < MAX_FRAME_BYTES {
+    while text.len() < MAX_FRAME_BYTES && pending.is_empty() {
         match events.as_mut().poll_next(cx) {
             Poll::Ready(Some(chunk)) => match chunk.into() {
-                Chunk::Event(event) => event.write(&mut text),
+                Chunk::Event(event) => event.write_or_queue(&mut text, pending),
                 Chunk::Written(batch) if batch.is_empty() => {}
                 Chunk::Written(batch) if text.is_empty() => return Some(batch),
-                Chunk::Written(batch) => {
-                    *pending = batch;
-                    break;
-                }
+                Chunk::Written(batch) => pending.push_back(batch),
             },
             Poll::Ready(None) => {
                 *ended = true;
@@ -303,7 +309,7 @@ fn ready_events<S: Stream<Item: Into<Chunk>>>(
             Poll::Pending => break,
         }
     }
-    (!text.is_empty()).then(|| text.freeze())
+    if text.is_empty() { pending.pop_front() } else { Some(text.freeze()) }
 }
 
 #[allow(deprecated, reason = "keeps the old paths")]

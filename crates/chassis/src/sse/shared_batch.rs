@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 use super::{Encoded, Event};
+use crate::payload;
 
 /// Consecutive events in wire format. Slices of the batch share its memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -92,7 +93,7 @@ impl FromIterator<Event> for SharedBatch {
             index.push(Offsets { start, content: text.len() });
             event.content.write(&mut text);
         }
-        Self { text: text.freeze(), index }
+        Self { text: payload::share(text.freeze()), index }
     }
 }
 

@@ -113,7 +113,7 @@ impl Output {
             self.queue.clear();
         }
         match content {
-            Content::Encoded(encoded) if has_waited || self.writer.try_reserve(encoded.len()) => {
+            Content::Encoded(encoded) if has_waited || self.writer.can_hold(&encoded) => {
                 self.writer.append_deferred(encoded);
             }
             Content::Encoded(encoded) => self.wait_for_memory(encoded),

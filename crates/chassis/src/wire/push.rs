@@ -78,22 +78,26 @@ impl State {
         if backlog as u64 <= SMALL_BYTES {
             return true;
         }
-        let tier = if backlog > LARGE_BACKLOG_BYTES { Tier::Large } else { Tier::Medium };
-        self.charge.resize_in(self.messages.capacity() as u64, tier).is_ok()
+        self.charge.resize_in(self.messages.capacity() as u64, tier_of(backlog)).is_ok()
     }
+}
+
+const fn tier_of(backlog: usize) -> Tier {
+    if backlog > LARGE_BACKLOG_BYTES { Tier::Large } else { Tier::Medium }
 }
 
 impl Pusher {
     /// Queues an encoded message. Returns false if it was dropped because the connection is closing.
     ///
     /// A message that exceeds the queue's limit or the memory budget closes the connection, so a client
-    /// never misses a message without noticing it.
+    /// never misses a message without noticing it. The clones of a large message are charged once.
     #[must_use]
     pub fn push(&self, message: Bytes) -> bool {
         let mut buffer = self.lock();
         if buffer.state.closed.is_some() {
             return false;
         }
+        buffer.state.charge.share(&message);
         buffer.state.messages.push(message);
         let bytes = buffer.state.messages.capacity();
         if bytes > self.0.max_bytes {
@@ -150,6 +154,31 @@ impl PushBuffer<'_> {
             self.grow_or_close(len);
         }
         if self.state.closed.is_some() { None } else { Some(self.state.messages.tail()) }
+    }
+
+    /// Like [`Self::reserve`], for one message whose large parts other connections also send. Returns
+    /// false if the connection is closing. This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn push_parts(&mut self, parts: Vec<Bytes>) -> bool {
+        if self.state.closed.is_some() {
+            return false;
+        }
+        let len = parts.iter().map(Bytes::len).sum();
+        if self.exceeds_limit(len) {
+            self.close(CloseReason::SlowReader);
+            return false;
+        }
+        let tier = tier_of(self.backlog() + len);
+        let State { messages, charge, .. } = &mut *self.state;
+        for part in parts {
+            charge.share_in(&part, tier);
+            messages.push(part);
+        }
+        if charge.resize_in(messages.capacity() as u64, tier).is_err() {
+            self.close(CloseReason::MemoryBudget);
+        }
+        self.state.closed.is_none()
     }
 
     /// Returns all bytes that wait for the socket, including those that have left the queue.
@@ -322,6 +351,20 @@ mod tests {
         assert!(!encode(&second.pusher(), MIB));
         assert_eq!(second.check(), Err(CloseReason::MemoryBudget));
         assert_eq!(budget.used(), 14 * MIB as u64);
+    }
+
+    #[test]
+    fn message_for_many_connections_is_charged_once() {
+        let budget = budget(4 * MIB);
+        let message = Bytes::from(vec![0; MIB]);
+        let queues = [(); 20].map(|()| PushQueue::new(8 * MIB, budget.charge()));
+        for queue in &queues {
+            assert!(queue.pusher().push(message.clone()));
+            assert!(queue.pusher().lock().push_parts(vec!["head".into(), message.clone()]));
+        }
+        assert_eq!(budget.used(), 2 * MIB as u64);
+        drop(queues);
+        assert_eq!(budget.used(), 0);
     }
 
     #[test]

@@ -16,6 +16,8 @@ pub(super) struct PushChunks {
     sealed: Vec<Bytes>,
     sealed_len: usize,
     sealed_capacity: usize,
+    /// The part of `sealed_len` that needed no space in a chunk.
+    pushed_len: usize,
     /// The chunk to which messages are appended.
     tail: Vec<u8>,
     /// The size of the previous batch, which predicts that of the next one.
@@ -25,6 +27,10 @@ pub(super) struct PushChunks {
 impl PushChunks {
     pub(super) const fn len(&self) -> usize {
         self.sealed_len + self.tail.len()
+    }
+
+    const fn copied_len(&self) -> usize {
+        self.len() - self.pushed_len
     }
 
     /// Returns the allocated bytes.
@@ -45,7 +51,8 @@ impl PushChunks {
         if self.tail.len() + len > CHUNK_BYTES {
             self.seal_tail();
         }
-        let expected = self.previous_len.max(2 * self.len()).clamp(MIN_CHUNK_BYTES, CHUNK_BYTES);
+        let expected =
+            self.previous_len.max(2 * self.copied_len()).clamp(MIN_CHUNK_BYTES, CHUNK_BYTES);
         self.tail.reserve_exact(len.max(expected.saturating_sub(self.tail.len())));
     }
 
@@ -53,6 +60,7 @@ impl PushChunks {
     pub(super) fn push(&mut self, message: Bytes) {
         self.seal_tail();
         self.sealed_len += message.len();
+        self.pushed_len += message.len();
         self.sealed_capacity += message.len() + size_of::<Bytes>();
         self.sealed.push(message);
     }
@@ -79,13 +87,14 @@ impl PushChunks {
     /// Removes all bytes.
     pub(super) fn take(&mut self) -> Encoded {
         if self.len() > 0 {
-            self.previous_len = self.len();
+            self.previous_len = self.copied_len();
         }
         if self.sealed.is_empty() {
             return Encoded::Contiguous(self.take_tail());
         }
         self.seal_tail();
         self.sealed_len = 0;
+        self.pushed_len = 0;
         self.sealed_capacity = 0;
         Encoded::Parts(std::mem::take(&mut self.sealed))
     }

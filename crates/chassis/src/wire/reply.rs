@@ -27,6 +27,14 @@ pub(super) enum Encoded {
 }
 
 impl Encoded {
+    /// Returns the parts that other connections may also hold.
+    pub(super) fn shared_parts(&self) -> &[Bytes] {
+        match self {
+            Self::Contiguous(_) => &[],
+            Self::Parts(parts) => parts,
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Contiguous(bytes) => bytes.len(),

@@ -93,6 +93,16 @@ impl SendBuffer {
         Pin::new(socket).poll_write_vectored(cx, &slices[..count])
     }
 
+    /// Returns the parts that are complete once the socket has taken `len` further bytes.
+    pub(super) fn completed_by(&self, len: usize) -> impl Iterator<Item = &Bytes> {
+        let written = self.written + len;
+        let mut end = 0;
+        self.parts.iter().take_while(move |part| {
+            end += part.len();
+            end <= written
+        })
+    }
+
     /// Records that the socket has taken `len` bytes, and frees the parts that are complete.
     pub(super) fn advance(&mut self, len: usize) {
         self.written += len;

@@ -11,7 +11,7 @@ use super::deadline::{Deadline, Stopwatch};
 use super::reply::Encoded;
 use super::send_buffer::SendBuffer;
 use super::socket::WriteSocket;
-use crate::budget::{Charge, SMALL_BYTES};
+use crate::budget::{Charge, SMALL_BYTES, Tier, billable};
 
 pub(super) struct Writer {
     pub(super) socket: WriteSocket,
@@ -61,15 +61,30 @@ impl Writer {
         self.deferred_bytes as u64 <= SMALL_BYTES
     }
 
-    /// Charges `len` further bytes. Returns false if the budget has no capacity for them.
-    pub(super) fn try_reserve(&mut self, len: usize) -> bool {
-        self.charge.try_overdraw((self.buffer.len() + len) as u64)
+    /// Returns true if the budget has capacity for `encoded` in addition to the buffer.
+    pub(super) fn can_hold(&mut self, encoded: &Encoded) -> bool {
+        let bytes = billable((self.buffer.len() + encoded.len()) as u64);
+        if !self.charge.try_resize_with(bytes, encoded.shared_parts(), Tier::Overdraft) {
+            return false;
+        }
+        // `append` shares them again.
+        for part in encoded.shared_parts() {
+            self.charge.unshare(part);
+        }
+        true
+    }
+
+    fn update_charge(&mut self) {
+        self.is_over_budget = !self.charge.try_overdraw(self.buffer.len() as u64);
     }
 
     pub(super) fn append(&mut self, encoded: Encoded) {
+        for part in encoded.shared_parts() {
+            self.charge.share_in(part, Tier::Overdraft);
+        }
         self.buffer.append(encoded);
         self.has_unsent |= self.buffer.len() > 0;
-        self.is_over_budget = !self.try_reserve(0);
+        self.update_charge();
     }
 
     /// Appends the result of a deferred reply, all of which the client must read within the timeout.
@@ -118,10 +133,13 @@ impl Writer {
 
     fn advance(&mut self, len: usize) {
         let before = self.buffer.len();
+        for part in self.buffer.completed_by(len) {
+            self.charge.unshare(part);
+        }
         self.buffer.advance(len);
         let freed = before - self.buffer.len();
         self.deferred_bytes = self.deferred_bytes.saturating_sub(freed);
-        self.is_over_budget = !self.try_reserve(0);
+        self.update_charge();
         self.record_progress();
     }
 }

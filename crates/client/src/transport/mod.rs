@@ -4,12 +4,12 @@
 //! disabled, and a response body is not decompressed.
 
 mod error;
+mod request_body;
 mod simulated;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::{HeaderMap, Method};
 use reqwest::{Client, Request, Response, redirect, retry};
 use rustls::ClientConfig;
@@ -17,6 +17,7 @@ use tower::timeout::TimeoutLayer;
 use tower::util::MapFutureLayer;
 use url::Url;
 
+pub(crate) use self::request_body::RequestBody;
 use crate::descriptors::Priority;
 use crate::ssrf::{AddressPolicy, Resolver};
 use crate::tls::{self, TlsConfig};
@@ -58,11 +59,13 @@ impl Transport {
         &self,
         method: Method,
         url: Url,
-        headers: HeaderMap,
-        body: Bytes,
+        mut headers: HeaderMap,
+        body: impl Into<RequestBody>,
     ) -> Result<Response, TransportError> {
+        let body = body.into();
         if let Some(host) = runtime::simulation::host() {
-            let sent = simulated::send(host, &self.config, method, url, headers, body);
+            let sent =
+                simulated::send(host, &self.config, method, url, headers, body.into_contiguous());
             return Box::pin(sent).await;
         }
         let client = if url.scheme() != "https" {
@@ -77,8 +80,8 @@ impl Transport {
         };
         // A `RequestBuilder` would turn credentials in the URL into an `Authorization` header.
         let mut request = Request::new(method, url);
+        *request.body_mut() = Some(body.into_reqwest(&mut headers));
         *request.headers_mut() = headers;
-        *request.body_mut() = Some(body.into());
         client.execute(request).await.map_err(|error| error.without_url().into())
     }
 

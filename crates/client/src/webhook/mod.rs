@@ -23,7 +23,9 @@ pub use crate::ssrf::{AddressPolicy, Forbidden};
 use crate::TlsConfig;
 use crate::descriptors::Priority;
 use crate::span::client_span;
-use crate::transport::{Transport, TransportConfig, TransportError, find_cause, root_cause};
+use crate::transport::{
+    RequestBody, Transport, TransportConfig, TransportError, find_cause, root_cause,
+};
 
 const USER_AGENT: &str = concat!("quartet-webhooks/", env!("CARGO_PKG_VERSION"));
 /// Maximum number of response body bytes that are read. The rest is ignored.
@@ -121,6 +123,16 @@ impl Caller {
     ///
     /// Fails if no response arrives.
     pub async fn post(&self, request: WebhookRequest) -> Result<WebhookResponse, CallError> {
+        self.post_with_rest(request, Vec::new()).await
+    }
+
+    /// Like [`Self::post`], with a body that continues with `rest`. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub async fn post_with_rest(
+        &self,
+        request: WebhookRequest,
+        rest: Vec<Bytes>,
+    ) -> Result<WebhookResponse, CallError> {
         // The path of a webhook URL is often its credential.
         let redacted_path = || match request.url.path() {
             path if path == "/" || records_keys() => path.to_owned(),
@@ -128,7 +140,7 @@ impl Caller {
         };
         let span = client_span(&Method::POST, &request.url, redacted_path).map(Span::start);
         let timeout = request.timeout;
-        let result = tokio::time::timeout(timeout, self.exchange(request)).await;
+        let result = tokio::time::timeout(timeout, self.exchange(request, rest)).await;
         let result = result.unwrap_or(Err(CallError::TimedOut(timeout)));
         if let Some(span) = span.filter(ActiveSpan::is_recorded) {
             finish_span(span, &result);
@@ -136,12 +148,17 @@ impl Caller {
         result
     }
 
-    async fn exchange(&self, request: WebhookRequest) -> Result<WebhookResponse, CallError> {
+    async fn exchange(
+        &self,
+        request: WebhookRequest,
+        rest: Vec<Bytes>,
+    ) -> Result<WebhookResponse, CallError> {
         let WebhookRequest { url, mut headers, body, .. } = request;
         self.check(&url)?;
         let host = url.host_str().unwrap_or_default().to_owned();
         headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
         headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
+        let body = RequestBody { first: body, rest };
         let response = self.transport.send(Method::POST, url, headers, body).await;
         let mut response = response.map_err(|error| call_error(&error, &self.transport, host))?;
         let status = response.status().as_u16();
