@@ -10,6 +10,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use amqp::Exception;
 use amqp::session::Command;
+use chassis::payload::Parts;
 use futures_util::task::AtomicWaker;
 use mutex::Mutex;
 
@@ -138,7 +139,7 @@ impl ChannelSet {
 
     /// Polls the channels that have been woken, each at most once, and returns early with one that
     /// has closed. After any result, the caller must send `out`.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, out: &mut Vec<u8>) -> Poll<ClosedChannel> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, out: &mut Parts) -> Poll<ClosedChannel> {
         self.run_queue.connection.register(cx.waker());
         let woken = self.run_queue.numbers.lock().len();
         for _ in 0..woken {

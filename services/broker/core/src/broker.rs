@@ -22,6 +22,7 @@ use crate::live::capture::Captures;
 use crate::live::link::LocalBroker;
 use crate::live::{Hub, Links};
 use crate::losses::RecentLosses;
+use crate::memory::{BacklogBudget, CopyWindow};
 use crate::node::{Activity, Node};
 use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
@@ -94,7 +95,7 @@ impl Broker {
         ));
         let losses = node.losses.clone();
         let captures = Captures::start(&node, exchanges.clone(), losses.clone(), &context.metrics);
-        let live = Hub::new(context, node.id(), captures.clone(), losses.clone());
+        let live = Hub::new(context, &node, captures.clone());
         let (live_links, direct_replies) = new_links(context, &router, live.clone());
         let consumer_groups =
             ConsumerGroups::new(&router, catalog.clone(), &config.consumer_groups);
@@ -180,6 +181,8 @@ fn new_router(context: &Context<Settings>, member: &Member, activity: Activity) 
         activity,
         groups: member.local.groups.clone(),
         entry_cache: EntryCache::default(),
+        fan_out_window: CopyWindow::default(),
+        memory: BacklogBudget::register(context),
         catalog: member.catalog.clone(),
         directory: watch::Sender::new(Arc::default()),
         common_version: AtomicU32::new(0),

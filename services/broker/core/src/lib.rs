@@ -53,6 +53,7 @@
 //! - `directory`: an immutable view of the catalog, with a handle per group.
 //! - `admission`: backpressure for large publishes and sends.
 //! - `storage`: the state machines, and reads of messages from the WAL.
+//! - `memory`: the budget for backlogs, and the window that paces the copies of a fan-out.
 //! - `trace`: messaging spans.
 //! - `encoding`: incoming messages, CloudEvents, Kafka and AMQP messages, JSON payloads and timestamps.
 //! - `retry`: the delays, the limit and the final error of every retry.
@@ -91,6 +92,7 @@ pub mod idempotency;
 pub mod live;
 pub mod losses;
 mod maintenance;
+mod memory;
 mod metrics;
 pub mod moves;
 pub mod node;

@@ -26,6 +26,7 @@ use crate::encoding::timestamp::rfc3339;
 use crate::error::{AdminError, LogError, NotFound};
 use crate::features::Feature;
 use crate::losses::RecentLosses;
+use crate::memory::{BacklogBudget, CopyWindow};
 use crate::retry::{Backoff, Limit, Retry};
 use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::CatalogMachine;
@@ -55,6 +56,9 @@ pub struct Node {
     pub(crate) groups: Groups,
     /// Queue entries that were recently read from the WAL.
     pub(crate) entry_cache: EntryCache,
+    /// Paces the log entries that exchanges and movers encode for their destinations.
+    pub(crate) fan_out_window: CopyWindow,
+    pub(crate) memory: BacklogBudget,
     pub(crate) catalog: Group<CatalogMachine>,
     /// The catalog as this node serves it. Only the reconciler writes it.
     pub(crate) directory: watch::Sender<Arc<Directory>>,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::problem::Code;
 use chassis::operation_span::OperationSpan;
+use chassis::payload::Parts;
 use chassis::problem::{Problem, chain};
 use consensus::GroupId;
 use futures_util::FutureExt as _;
@@ -58,7 +59,7 @@ pub(crate) struct PeerOps {
 
 /// The execution of a peer's operation. It yields the encoded reply, or `None` if the operation cannot be
 /// decoded.
-type Execution<'a> = BoxFuture<'a, Option<Vec<u8>>>;
+type Execution<'a> = BoxFuture<'a, Option<Parts>>;
 
 fn undecodable(part: &str) -> Problem {
     let detail = format!("cannot decode the peer {part}; the brokers may run different releases");
@@ -67,7 +68,7 @@ fn undecodable(part: &str) -> Problem {
 
 impl PeerOps {
     /// Executes an encoded request and returns the encoded reply. An error means that nothing was applied.
-    pub(crate) async fn dispatch(&self, body: &[u8]) -> Result<Vec<u8>, Problem> {
+    pub(crate) async fn dispatch(&self, body: &[u8]) -> Result<Parts, Problem> {
         let reject = |detail| Problem::new(Code::InvalidRequest, detail);
         let (header, op) = wire::decode_header(body).ok_or_else(|| undecodable("request"))?;
         self.router.check_header(&header).map_err(reject)?;
@@ -78,7 +79,7 @@ impl PeerOps {
         reply.ok_or_else(|| undecodable("operation"))
     }
 
-    async fn combined(&self, call: &[u8]) -> Option<Vec<u8>> {
+    async fn combined(&self, call: &[u8]) -> Option<Parts> {
         let call: CombinedCall = wire::decode(call)?;
         let mut executions = Vec::with_capacity(call.ops.len());
         for (group, op) in &call.ops {
@@ -193,6 +194,7 @@ impl PeerOps {
         TimeResponse {
             unix_ms: time.wall_ms(),
             cluster_ms: Some(time.physical_ms()),
+            exhausted_memory: self.router.node.memory.exhausted(),
             is_new: time.is_new(),
             kafka_listeners: self.router.peers.own_kafka_listeners().cloned().unwrap_or_default(),
             reachable: self.router.reachable_brokers(),
@@ -212,11 +214,7 @@ impl PeerOps {
         self.serve(group, wire::decode::<O>(op).map(|op| erase(op, state))).boxed()
     }
 
-    async fn serve<H: GroupHandle>(
-        &self,
-        group: GroupId,
-        op: Option<BoxedOp<H>>,
-    ) -> Option<Vec<u8>> {
+    async fn serve<H: GroupHandle>(&self, group: GroupId, op: Option<BoxedOp<H>>) -> Option<Parts> {
         let op = op?;
         let encode = op.outcome_encoder();
         let node = &self.router.node;
@@ -234,7 +232,7 @@ impl PeerOps {
         Some(encode(outcome))
     }
 
-    async fn write_catalog(&self, write: &[u8]) -> Option<Vec<u8>> {
+    async fn write_catalog(&self, write: &[u8]) -> Option<Parts> {
         let write: CatalogWrite = wire::decode(write)?;
         let span = peer_span(OpKind::WriteCatalog, CATALOG);
         let outcome = span.instrument(write.execute(&self.catalog)).await;
@@ -242,7 +240,7 @@ impl PeerOps {
         Some(wire::encode_reply(&outcome))
     }
 
-    async fn write_catalog_guarded(&self, write: &[u8]) -> Option<Vec<u8>> {
+    async fn write_catalog_guarded(&self, write: &[u8]) -> Option<Parts> {
         let write: GuardedWrite = wire::decode(write)?;
         let span = peer_span(OpKind::WriteCatalogGuarded, CATALOG);
         let outcome = span.instrument(write.execute(&self.catalog)).await;
@@ -250,7 +248,7 @@ impl PeerOps {
         Some(wire::encode_reply(&outcome))
     }
 
-    async fn await_revision(&self, request: &[u8]) -> Option<Vec<u8>> {
+    async fn await_revision(&self, request: &[u8]) -> Option<Parts> {
         let request: AwaitRevision = wire::decode(request)?;
         let span = peer_span(OpKind::AwaitRevision, CATALOG);
         let outcome = span.instrument(request.execute(&self.router.node)).await;
@@ -258,7 +256,7 @@ impl PeerOps {
         Some(wire::encode_reply(&outcome))
     }
 
-    async fn storage_usage(&self, query: &[u8]) -> Option<Vec<u8>> {
+    async fn storage_usage(&self, query: &[u8]) -> Option<Parts> {
         let query: UsageQuery = wire::decode(query)?;
         let span = peer_span(OpKind::StorageUsage, CATALOG);
         let sizes = span.instrument(Box::pin(query.execute(&self.router.node))).await;
@@ -266,7 +264,7 @@ impl PeerOps {
         Some(wire::encode_reply(&Ok::<_, MessageError>(sizes)))
     }
 
-    async fn backup(&self, group: GroupId, request: &[u8]) -> Option<Vec<u8>> {
+    async fn backup(&self, group: GroupId, request: &[u8]) -> Option<Parts> {
         let request: SourceRequest = wire::decode(request)?;
         let span = peer_span(OpKind::Backup, group);
         let reply = span.instrument(Box::pin(request.execute(&self.backup_sessions, group))).await;
@@ -274,7 +272,7 @@ impl PeerOps {
         Some(wire::encode_reply(&Ok::<_, MessageError>(reply)))
     }
 
-    fn session_query(&self, query: &[u8]) -> Option<Vec<u8>> {
+    fn session_query(&self, query: &[u8]) -> Option<Parts> {
         let query: sessions::SessionQuery = wire::decode(query)?;
         let span = peer_span(OpKind::SessionQuery, CATALOG);
         let is_open = query.execute(&self.sessions);
@@ -282,7 +280,7 @@ impl PeerOps {
         Some(wire::encode_reply(&Ok::<_, MessageError>(is_open)))
     }
 
-    fn survey_logs(&self, request: &[u8]) -> Option<Vec<u8>> {
+    fn survey_logs(&self, request: &[u8]) -> Option<Parts> {
         let request: SurveyLogs = wire::decode(request)?;
         let span = peer_span(OpKind::SurveyLogs, CATALOG);
         let survey = request.execute(&self.router.node);
@@ -290,7 +288,7 @@ impl PeerOps {
         Some(wire::encode_reply(&Ok::<_, MessageError>(survey)))
     }
 
-    async fn read_logs(&self, request: &[u8]) -> Option<Vec<u8>> {
+    async fn read_logs(&self, request: &[u8]) -> Option<Parts> {
         let request: ReadLogs = wire::decode(request)?;
         let span = peer_span(OpKind::ReadLogs, CATALOG);
         let logs = span.instrument(Box::pin(request.execute(&self.router.node))).await;
@@ -298,7 +296,7 @@ impl PeerOps {
         Some(wire::encode_reply(&Ok::<_, MessageError>(logs)))
     }
 
-    async fn copies(&self, query: &[u8]) -> Option<Vec<u8>> {
+    async fn copies(&self, query: &[u8]) -> Option<Parts> {
         let query: CopiesQuery = wire::decode(query)?;
         let span = peer_span(OpKind::Copies, CATALOG);
         let reply = span.instrument(query.execute(&self.router.node)).await;
@@ -306,7 +304,7 @@ impl PeerOps {
         Some(wire::encode_reply(&Ok::<_, MessageError>(reply)))
     }
 
-    fn replica_states(&self, query: &[u8]) -> Option<Vec<u8>> {
+    fn replica_states(&self, query: &[u8]) -> Option<Parts> {
         let query: topics::offsets::ReplicaStatesQuery = wire::decode(query)?;
         let span = peer_span(OpKind::ReplicaStates, CATALOG);
         let states = query.execute(&self.router.node);
@@ -314,7 +312,7 @@ impl PeerOps {
         Some(wire::encode_reply(&Ok::<_, MessageError>(states)))
     }
 
-    async fn recover_replica(&self, group: GroupId, request: &[u8]) -> Option<Vec<u8>> {
+    async fn recover_replica(&self, group: GroupId, request: &[u8]) -> Option<Parts> {
         let request: RecoverReplica = wire::decode(request)?;
         let span = peer_span(OpKind::RecoverReplica, group);
         let outcome = span.instrument(request.execute(&self.router.node, group)).await;

@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use broker_core::live::{self, Delivery, HIGH_WATER_BYTES, Sink};
+use bytes::Bytes;
+use chassis::payload::{Parts, is_large};
 use chassis::wire::Pusher;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -73,6 +75,17 @@ impl SubscriptionSink {
         Self { outbox, encoder, is_closed: AtomicBool::new(false) }
     }
 
+    /// Encodes a large message, whose content all subscribers share.
+    #[cold]
+    fn encode_shared(&self, message: &nats::Message<'_>) -> Vec<Bytes> {
+        let mut parts = Parts::default();
+        let headers = self.encoder.encode_line(message, parts.tail());
+        parts.put(headers);
+        parts.put(message.payload);
+        parts.put(b"\r\n");
+        parts.finish()
+    }
+
     /// Declines all further messages. The lock of the pusher orders this before the next reply.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Relaxed);
@@ -86,14 +99,20 @@ impl Sink for SubscriptionSink {
         encoded.headers = message.headers;
         let Outbox { pusher, uncounted_messages, uncounted_bytes, .. } = &*self.outbox;
 
+        let shared = is_large(message.size()).then(|| self.encode_shared(&encoded));
         let mut buffer = pusher.lock();
         if self.is_closed.load(Relaxed) {
             return Delivery::Dropped;
         }
-        let Some(out) = buffer.reserve(self.encoder.max_len(&encoded)) else {
+        if let Some(parts) = shared {
+            if !buffer.push_parts(parts) {
+                return Delivery::Dropped;
+            }
+        } else if let Some(out) = buffer.reserve(self.encoder.max_len(&encoded)) {
+            self.encoder.encode(&encoded, out);
+        } else {
             return Delivery::Dropped;
-        };
-        self.encoder.encode(&encoded, out);
+        }
         uncounted_messages.store(uncounted_messages.load(Relaxed) + 1, Relaxed);
         uncounted_bytes.store(uncounted_bytes.load(Relaxed) + encoded.size() as u64, Relaxed);
         if buffer.backlog() > HIGH_WATER_BYTES { Delivery::Congested } else { Delivery::Queued }

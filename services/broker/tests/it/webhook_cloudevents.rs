@@ -23,6 +23,7 @@ async fn structured_event_reaches_webhook_and_reader_unchanged() {
         json!({ "datacontenttype": "application/json", "data_base64": "e30=" }),
         json!({ "datacontenttype": "application/x-custom", "data": "text" }),
         json!({ "datacontenttype": "text/plain", "data": "" }),
+        json!({ "datacontenttype": "text/plain", "data": "shared\n".repeat(10_000) }),
         json!({ "datacontenttype": "application/json", "data": null }),
         json!({ "datacontenttype": "application/json", "data": 1, "n": -5, "b": true, "s": "5" }),
     ];

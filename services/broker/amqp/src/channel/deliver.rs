@@ -5,14 +5,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use amqp::Exception;
-use amqp::frame::put_content;
 use amqp::method::{BasicCancel, BasicDeliver, BasicGetEmpty, BasicGetOk};
 use broker_core::consumers::{ConsumerId, Delivery, Event, Fetched};
 use broker_core::direct_replies::PSEUDO_QUEUE;
 use broker_core::directory::QueueHandle;
 use broker_core::encoding::amqp::Metadata;
+use chassis::payload::{Parts, is_large};
 
 use super::consume::Consumers;
+use super::content::put_content;
 use crate::client::Client;
 use crate::errors::precondition_failed;
 use crate::topology::count_field;
@@ -31,11 +32,7 @@ pub(super) struct Fetch {
 
 impl Consumers {
     /// Sends the deliveries and the notifications that have arrived.
-    pub(super) fn poll(
-        &mut self,
-        cx: &mut Context<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Exception> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, out: &mut Parts) -> Result<(), Exception> {
         let limit = out.len() + MAX_TURN_BYTES;
         self.poll_replies(cx, limit, out);
         while out.len() < limit {
@@ -60,7 +57,7 @@ impl Consumers {
         Ok(())
     }
 
-    fn poll_replies(&mut self, cx: &mut Context<'_>, limit: usize, out: &mut Vec<u8>) {
+    fn poll_replies(&mut self, cx: &mut Context<'_>, limit: usize, out: &mut Parts) {
         let Some(consumer) = &self.reply_consumer else { return };
         while out.len() < limit
             && let Poll::Ready(record) = consumer.mailbox.poll_next(cx)
@@ -74,16 +71,17 @@ impl Consumers {
                 exchange,
                 routing_key,
             };
-            method.encode(self.channel, out);
+            method.encode(self.channel, out.tail());
             put_content(self.channel, &properties, &record.body, self.client.frame_max, out);
             self.client.server.metrics.delivered.inc();
         }
     }
 
-    fn deliver(&mut self, id: ConsumerId, deliveries: &[Delivery], out: &mut Vec<u8>) {
+    fn deliver(&mut self, id: ConsumerId, deliveries: &[Delivery], out: &mut Parts) {
         let Some(consumer) = self.running.get(&id) else { return };
-        let size = |delivery: &Delivery| delivery.job.record.body.len() + DELIVERY_OVERHEAD_BYTES;
-        out.reserve(deliveries.iter().map(size).sum());
+        let sizes = deliveries.iter().map(|delivery| delivery.job.record.body.len());
+        let copied_bytes: usize = sizes.filter(|size| !is_large(*size)).sum();
+        out.tail().reserve(copied_bytes + deliveries.len() * DELIVERY_OVERHEAD_BYTES);
         let mut method =
             BasicDeliver { consumer_tag: consumer.tag.clone(), ..BasicDeliver::default() };
         for delivery in deliveries {
@@ -92,16 +90,16 @@ impl Consumers {
             method.redelivered = delivery.is_redelivered;
             method.exchange = metadata.exchange;
             method.routing_key = metadata.routing_key;
-            method.encode(self.channel, out);
+            method.encode(self.channel, out.tail());
             let body = &delivery.job.record.body;
             put_content(self.channel, &metadata.properties, body, self.client.frame_max, out);
         }
         self.count_deliveries(deliveries.len() as u64, consumer.no_ack);
     }
 
-    pub(super) fn send_fetched(&mut self, fetch: Fetch, out: &mut Vec<u8>) {
+    pub(super) fn send_fetched(&mut self, fetch: Fetch, out: &mut Parts) {
         let Some(Fetched { delivery, ready }) = fetch.fetched else {
-            return BasicGetEmpty {}.encode(self.channel, out);
+            return BasicGetEmpty {}.encode(self.channel, out.tail());
         };
         let Metadata { exchange, routing_key, properties } =
             metadata(&self.client, &fetch.queue, &delivery);
@@ -112,7 +110,7 @@ impl Consumers {
             routing_key,
             message_count: count_field(ready),
         };
-        method.encode(self.channel, out);
+        method.encode(self.channel, out.tail());
         let body = &delivery.job.record.body;
         put_content(self.channel, &properties, body, self.client.frame_max, out);
         self.count_deliveries(1, fetch.no_ack);
@@ -127,11 +125,12 @@ impl Consumers {
     }
 
     /// Removes a consumer that the broker has ended, for example because its queue was deleted.
-    fn notify_cancel(&mut self, id: ConsumerId, out: &mut Vec<u8>) {
+    fn notify_cancel(&mut self, id: ConsumerId, out: &mut Parts) {
         if let Some(consumer) = self.running.remove(&id)
             && self.client.accepts_cancel
         {
-            BasicCancel { consumer_tag: consumer.tag, no_wait: true }.encode(self.channel, out);
+            BasicCancel { consumer_tag: consumer.tag, no_wait: true }
+                .encode(self.channel, out.tail());
         }
     }
 }

@@ -7,6 +7,7 @@
 //! the channel's earlier publishes have their outcomes.
 
 mod consume;
+mod content;
 mod deliver;
 mod operation;
 mod publish;
@@ -21,6 +22,7 @@ use amqp::method::{
 use amqp::session::{Command, Publish, Selection};
 use amqp::{Exception, Method, ReplyCode};
 use broker_core::consumers::Disposition;
+use chassis::payload::Parts;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
@@ -108,14 +110,14 @@ impl Channel {
         &mut self,
         cx: &mut Context<'_>,
         deliveries: Deliveries,
-        out: &mut Vec<u8>,
+        out: &mut Parts,
     ) -> Poll<Option<Exception>> {
         loop {
-            if let Err(exception) = self.publishes.poll(cx, out) {
+            if let Err(exception) = self.publishes.poll(cx, out.tail()) {
                 self.close(Some(exception));
             }
             let has_completed = self.poll_operation(cx, out);
-            if !self.run_backlog(out) && !has_completed {
+            if !self.run_backlog(out.tail()) && !has_completed {
                 break;
             }
         }
@@ -137,7 +139,7 @@ impl Channel {
     }
 
     /// Returns true if the operation has completed.
-    fn poll_operation(&mut self, cx: &mut Context<'_>, out: &mut Vec<u8>) -> bool {
+    fn poll_operation(&mut self, cx: &mut Context<'_>, out: &mut Parts) -> bool {
         let Some(operation) = &mut self.operation else { return false };
         let Poll::Ready(result) = operation.poll(cx) else { return false };
         let method = operation.method();
@@ -150,15 +152,17 @@ impl Channel {
         true
     }
 
-    fn complete(&mut self, completion: Completion, out: &mut Vec<u8>) {
+    fn complete(&mut self, completion: Completion, out: &mut Parts) {
         match completion {
             Completion::Reply(None) => (),
-            Completion::Reply(Some(reply)) => reply.encode(self.number, out),
-            Completion::Declared { reply, no_wait } => self.confirm_declare(reply, no_wait, out),
+            Completion::Reply(Some(reply)) => reply.encode(self.number, out.tail()),
+            Completion::Declared { reply, no_wait } => {
+                self.confirm_declare(reply, no_wait, out.tail())
+            }
             Completion::Consume { request, queue } => {
                 self.operation = Some(self.consumers.subscribe(request, queue));
             }
-            Completion::Subscribed(subscription) => self.consumers.add(subscription, out),
+            Completion::Subscribed(subscription) => self.consumers.add(subscription, out.tail()),
             Completion::Get { request, queue } => {
                 self.operation = Some(self.consumers.fetch(&request, queue));
             }

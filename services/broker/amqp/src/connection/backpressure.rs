@@ -57,13 +57,13 @@ impl Connection {
         let Some(barrier) = &mut self.read_barrier else { return };
         if self.channels.pending_bytes() <= RESUME_PENDING_BYTES {
             if matches!(barrier.notice, BlockedNotice::Sent) {
-                ConnectionUnblocked {}.encode(0, &mut self.out);
+                ConnectionUnblocked {}.encode(0, self.out.tail());
             }
             self.read_barrier = None;
         } else if let BlockedNotice::Scheduled(delay) = &mut barrier.notice
             && delay.poll_unpin(cx).is_ready()
         {
-            ConnectionBlocked { reason: BLOCKED_REASON.to_owned() }.encode(0, &mut self.out);
+            ConnectionBlocked { reason: BLOCKED_REASON.to_owned() }.encode(0, self.out.tail());
             barrier.notice = BlockedNotice::Sent;
         }
     }

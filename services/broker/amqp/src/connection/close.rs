@@ -10,6 +10,7 @@ use std::time::Duration;
 use amqp::method::{ConnectionClose, ConnectionCloseOk, ConnectionOpen};
 use amqp::{Exception, ReplyCode};
 use broker_core::sessions;
+use chassis::payload::Parts;
 use chassis::wire::CloseReason;
 use futures_util::future::OptionFuture;
 use tokio::time::timeout;
@@ -52,8 +53,8 @@ impl Connection {
             self.farewell = Some(Farewell::Close(exception));
         }
         match &self.farewell {
-            Some(Farewell::CloseOk) => ConnectionCloseOk {}.encode(0, &mut self.out),
-            Some(Farewell::Close(error)) => ConnectionClose::from(error).encode(0, &mut self.out),
+            Some(Farewell::CloseOk) => ConnectionCloseOk {}.encode(0, self.out.tail()),
+            Some(Farewell::Close(error)) => ConnectionClose::from(error).encode(0, self.out.tail()),
             None => (),
         }
     }
@@ -66,7 +67,7 @@ impl Connection {
             || node.draining.is_cancelled() && node.progress.stall().is_some();
         let limit = if is_stalled { STALLED_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
         self.channels.set_deliveries(Deliveries::Paused);
-        self.channels.close_all(&mut self.out);
+        self.channels.close_all(self.out.tail());
         let is_orderly = matches!(self.farewell, Some(Farewell::CloseOk));
         // The last rejections must reach an exclusive queue before it is deleted.
         let may_dead_letter = matches!(&self.phase, Phase::Open { owner: Some(owner), .. } if owner.has_dead_letter_target());
@@ -90,7 +91,7 @@ impl Connection {
 
     /// Waits until all channels have closed, for at most `limit`.
     async fn await_channels(&mut self, limit: Duration) {
-        let mut output = Vec::new();
+        let mut output = Parts::default();
         let closed = poll_fn(|cx| {
             self.poll_channels(cx);
             // The channels are not polled while much output waits.

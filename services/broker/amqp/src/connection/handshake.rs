@@ -26,14 +26,14 @@ impl Connection {
             return Reply::bytes(PROTOCOL_HEADER).then_close(CloseReason::Malformed);
         }
         self.phase = Phase::AwaitingLogin;
-        Session::greeting().encode(0, &mut self.out);
+        Session::greeting().encode(0, self.out.tail());
         self.take_output()
     }
 
     pub(super) fn log_in(&mut self, login: Login) -> Result<(), Exception> {
         self.listing.set_name(login.client_name.as_bytes());
         let caller = self.server.authenticate(&login.password, self.endpoints.client.ip())?;
-        self.session.accept_login(&mut self.out);
+        self.session.accept_login(self.out.tail());
         self.phase = Phase::LoggedIn { caller, login };
         Ok(())
     }
@@ -73,7 +73,7 @@ impl Connection {
             heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
             heartbeats
         });
-        self.session.accept_virtual_host(&mut self.out);
+        self.session.accept_virtual_host(self.out.tail());
         Ok(())
     }
 }

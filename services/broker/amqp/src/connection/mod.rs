@@ -16,6 +16,7 @@ use amqp::{Exception, Frame};
 use broker_core::sessions;
 use chassis::Caller;
 use chassis::connections::Listing;
+use chassis::payload::Parts;
 use chassis::rate_limit::Pause;
 use chassis::wire::{self, CloseReason, Input, Protocol, Reply};
 use futures_util::StreamExt as _;
@@ -48,7 +49,7 @@ pub(crate) struct Connection {
     session: Session,
     channels: ChannelSet,
     /// The frames for the client, in their order.
-    out: Vec<u8>,
+    out: Parts,
     heartbeats: Option<Interval>,
     /// `None` until the connection is open, and for an anonymous client.
     throttle: Option<Throttle>,
@@ -167,7 +168,7 @@ impl Connection {
             phase: Phase::AwaitingHeader,
             session: Session::new(tuning, server.broker.limits.max_message_bytes),
             channels: ChannelSet::default(),
-            out: Vec::new(),
+            out: Parts::default(),
             heartbeats: None,
             throttle: None,
             read_barrier: None,
@@ -180,9 +181,9 @@ impl Connection {
     }
 
     fn receive(&mut self, frame: Frame) -> Result<(), Exception> {
-        match self.session.receive(frame, &mut self.out)? {
+        match self.session.receive(frame, self.out.tail())? {
             Some(Event::Command { channel, command }) => {
-                self.channels.submit(channel, command, &mut self.out);
+                self.channels.submit(channel, command, self.out.tail());
             }
             Some(Event::ChannelOpened(number)) => {
                 if let Phase::Open { client, .. } = &self.phase {
@@ -213,7 +214,12 @@ impl Connection {
         {
             throttle.charge_output(self.out.len());
         }
-        Reply::bytes(std::mem::take(&mut self.out))
+        let out = std::mem::take(&mut self.out);
+        if out.has_payloads() {
+            Reply::parts(out.finish())
+        } else {
+            Reply::bytes(out.into_contiguous())
+        }
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Reply> {
@@ -237,7 +243,7 @@ impl Connection {
             return Poll::Ready(Reply::close(CloseReason::MemoryBudget));
         }
         if self.heartbeats.as_mut().is_some_and(|interval| interval.poll_tick(cx).is_ready()) {
-            self.out.extend_from_slice(&HEARTBEAT);
+            self.out.put(&HEARTBEAT);
         }
         if self.out.is_empty() { Poll::Pending } else { Poll::Ready(self.take_output()) }
     }
@@ -257,7 +263,7 @@ impl Connection {
                         let peer = self.endpoints.client;
                         tracing::debug!(%peer, reason = error.to_string(), "closed an AMQP channel");
                     }
-                    self.session.finish_channel(number, error.as_ref(), &mut self.out);
+                    self.session.finish_channel(number, error.as_ref(), self.out.tail());
                 }
             }
         }

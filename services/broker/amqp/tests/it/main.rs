@@ -10,6 +10,7 @@ mod cluster;
 mod connections;
 mod consume;
 mod dead_letters;
+mod fan_out;
 mod indirect_paths;
 mod limits;
 mod publish;

@@ -655,7 +655,9 @@ async fn start_group<M: HostedMachine>(
         ReplicaStart::Join => InitialMembership::Member,
     };
     let started = match groups.wal().room_for(START_BYTES, true) {
-        Ok(()) => groups.start_with(id, M::new(&router.node.time), initial).await,
+        Ok(()) => {
+            groups.start_with(id, M::new(&router.node.time, &router.node.memory), initial).await
+        }
         Err(_) => Err(StartError::DiskFull),
     };
     started.map_err(|error| match error {

@@ -157,7 +157,9 @@ mod tests {
     #[test]
     fn report_is_compatible_with_released_reply_in_both_directions() {
         let released: ReleasedReply = Ok(None);
-        let report = wire::decode::<Reply>(&wire::encode_reply(&released)).unwrap().unwrap();
+        let report = wire::decode::<Reply>(&wire::encode_reply(&released).into_contiguous())
+            .unwrap()
+            .unwrap();
         assert!(report.state.is_none());
         assert_eq!(report.condition, None);
 
@@ -165,7 +167,8 @@ mod tests {
         let state = ReplicaState { last_term: Term(2), last_index: Index(9), membership };
         let condition = Some(ReplicaCondition::Intact);
         let current: Reply = Ok(ReplicaReport { state: Some(state), condition });
-        let decoded = wire::decode::<ReleasedReply>(&wire::encode_reply(&current)).unwrap();
+        let decoded =
+            wire::decode::<ReleasedReply>(&wire::encode_reply(&current).into_contiguous()).unwrap();
         assert_eq!(decoded.unwrap().unwrap().last_index, Index(9));
     }
 }

@@ -77,6 +77,8 @@ pub struct Limits {
     pub max_batch_messages: usize,
     /// Maximum number of concurrent long polls per queue or subscription.
     pub max_waiters: usize,
+    /// Memory for queued messages and link buffers. 0 derives it from the memory of the machine.
+    pub max_backlog_memory_bytes: u64,
     /// Time for which a sparse log entry is left to its consumers before its messages are relocated.
     pub relocation_delay_seconds: u64,
     /// Default replication factor of topics and queues. A smaller cluster has fewer replicas, and
@@ -148,6 +150,7 @@ impl Default for Limits {
             max_message_bytes: 1024 * 1024,
             max_batch_messages: 10_000,
             max_waiters: 1_024,
+            max_backlog_memory_bytes: 0,
             relocation_delay_seconds: 30,
             default_replicas: 3,
             default_retention: DefaultRetention::default(),

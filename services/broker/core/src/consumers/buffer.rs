@@ -15,9 +15,11 @@ use messaging::consumers::{Credit, Settlement};
 use messaging::ids::Name;
 use mutex::Mutex;
 
+use super::buffer_memory::{BufferMemory, size};
 use super::mailbox::{Command, Completion, Mailbox};
 use super::ops::LeasedJob;
 use super::{AckMode, ConsumerId, Delivery, EndReason, Event, Lease};
+use crate::memory::BacklogShare;
 
 /// The size at which a buffer pauses its consumers. They resume at half of it.
 const PAUSE_BYTES: u64 = 2 << 20;
@@ -25,8 +27,6 @@ const PAUSE_BYTES: u64 = 2 << 20;
 const MAX_BYTES: u64 = 16 << 20;
 /// The size after which no further message joins an [`Event::Deliveries`].
 const EVENT_BYTES: u64 = 256 << 10;
-/// The estimated memory of a buffered message in addition to its record.
-const OVERHEAD_BYTES: u64 = 512;
 
 pub(super) type SharedBuffer = Arc<Mutex<Buffer>>;
 
@@ -38,8 +38,7 @@ pub(super) struct Buffer {
     deliveries: VecDeque<(ConsumerId, Delivery)>,
     /// The events other than deliveries.
     notices: VecDeque<Event>,
-    bytes: u64,
-    charge: Charge,
+    memory: BufferMemory,
     is_paused: bool,
     shared_prefetch: Option<u32>,
     /// The number of leases that count toward `shared_prefetch`.
@@ -89,20 +88,15 @@ impl Consumer {
     }
 }
 
-fn size(delivery: &Delivery) -> u64 {
-    delivery.job.receipt.stored.size.total() + OVERHEAD_BYTES
-}
-
 impl Buffer {
-    pub(super) fn new(charge: Charge) -> Self {
+    pub(super) fn new(charge: Charge, backlog: BacklogShare) -> Self {
         Self {
             consumers: BTreeMap::new(),
             leases: BTreeMap::new(),
             last_lease: 0,
             deliveries: VecDeque::new(),
             notices: VecDeque::new(),
-            bytes: 0,
-            charge,
+            memory: BufferMemory::new(charge, backlog),
             is_paused: false,
             shared_prefetch: None,
             shared_held: 0,
@@ -146,7 +140,7 @@ impl Buffer {
         let no_credit = Credit::new(consumer.prefetch, 0);
         consumer.link.send(Command::SetCredit { consumer: id, credit: no_credit });
         for (_, delivery) in own {
-            self.bytes -= size(&delivery);
+            self.memory.remove(id, &delivery);
             self.end_lease(delivery.lease, Some(Settlement::Undelivered));
         }
         consumer.link.send(Command::Cancel { consumer: id, done });
@@ -174,8 +168,9 @@ impl Buffer {
             let settlement = if state.is_buffered { Settlement::Undelivered } else { settlement };
             self.end_lease(lease, Some(settlement));
         }
-        self.deliveries.clear();
-        self.bytes = 0;
+        for (id, delivery) in self.deliveries.drain(..) {
+            self.memory.remove(id, &delivery);
+        }
         self.update_pause();
     }
 
@@ -206,7 +201,7 @@ impl Buffer {
     pub(super) fn offer(&mut self, id: ConsumerId, leased: LeasedJob) -> Option<Lease> {
         let has_shared_capacity = self.shared_capacity() > 0;
         let consumer = self.consumers.get_mut(&id)?;
-        if consumer.own_capacity() == 0 || self.bytes >= MAX_BYTES {
+        if consumer.own_capacity() == 0 || self.memory.bytes() >= MAX_BYTES {
             return None;
         }
         let counts_as_shared = consumer.has_prefetch_limits();
@@ -226,7 +221,7 @@ impl Buffer {
         };
         let delivery = self.insert(state, leased);
         let lease = delivery.lease;
-        self.bytes += size(&delivery);
+        self.memory.add(id, &delivery);
         self.deliveries.push_back((id, delivery));
         Some(lease)
     }
@@ -322,6 +317,7 @@ impl Buffer {
             && let Some((_, delivery)) = self.deliveries.pop_front()
         {
             bytes += size(&delivery);
+            self.memory.remove(id, &delivery);
             // A message whose lease was lost in the buffer is redelivered anyway.
             let Some(state) = self.leases.get_mut(&delivery.lease) else { continue };
             state.is_buffered = false;
@@ -330,7 +326,6 @@ impl Buffer {
             }
             deliveries.push(delivery);
         }
-        self.bytes -= bytes;
         deliveries
     }
 
@@ -358,9 +353,9 @@ impl Buffer {
 
     /// Charges the memory budget, and pauses or resumes all consumers.
     fn update_pause(&mut self) {
-        let is_over_budget = self.charge.resize(self.bytes).is_err();
+        let is_over_budget = !self.memory.charge();
         let threshold = if self.is_paused { PAUSE_BYTES / 2 } else { PAUSE_BYTES };
-        let is_paused = is_over_budget || self.bytes >= threshold;
+        let is_paused = is_over_budget || self.memory.bytes() >= threshold;
         if std::mem::replace(&mut self.is_paused, is_paused) != is_paused {
             self.update_all_credits();
         }

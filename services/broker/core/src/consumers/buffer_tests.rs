@@ -16,6 +16,7 @@ use super::buffer::Buffer;
 use super::mailbox::{Command, Mailbox};
 use super::ops::LeasedJob;
 use super::{AckMode, ConsumerId, Event, Lease};
+use crate::memory::BacklogShare;
 use crate::queues::receive::Job;
 
 const EXPLICIT: AckMode = AckMode::Explicit { timeout: Duration::from_secs(60) };
@@ -84,7 +85,7 @@ fn take_all(buffer: &mut Buffer) -> Vec<u64> {
 
 #[test]
 fn changed_prefetch_applies_to_running_consumer() {
-    let mut buffer = Buffer::new(Charge::current());
+    let mut buffer = Buffer::new(Charge::current(), BacklogShare::default());
     let link = subscribe(&mut buffer, FIRST, EXPLICIT, Some(1));
     assert!(offer(&mut buffer, FIRST, 1, 1).is_some());
     assert!(offer(&mut buffer, FIRST, 2, 1).is_none());
@@ -96,7 +97,7 @@ fn changed_prefetch_applies_to_running_consumer() {
 
 #[test]
 fn consumer_that_loses_race_for_shared_prefetch_gets_next_credit() {
-    let mut buffer = Buffer::new(Charge::current());
+    let mut buffer = Buffer::new(Charge::current(), BacklogShare::default());
     buffer.set_shared_prefetch(Some(1));
     let first = subscribe(&mut buffer, FIRST, EXPLICIT, None);
     let second = subscribe(&mut buffer, SECOND, EXPLICIT, None);
@@ -113,7 +114,7 @@ fn consumer_that_loses_race_for_shared_prefetch_gets_next_credit() {
 
 #[test]
 fn unlimited_consumer_pauses_until_client_takes_its_messages() {
-    let mut buffer = Buffer::new(Charge::current());
+    let mut buffer = Buffer::new(Charge::current(), BacklogShare::default());
     let link = subscribe(&mut buffer, FIRST, EXPLICIT, None);
     let accepted = (0..100).filter_map(|id| offer(&mut buffer, FIRST, id, 1 << 20)).count();
     assert_eq!((accepted, sent(&link)), (16, vec![Sent::Limit(0)]));
@@ -123,7 +124,7 @@ fn unlimited_consumer_pauses_until_client_takes_its_messages() {
 
 #[test]
 fn automatic_ack_ignores_prefetch_and_covers_only_yielded_messages() {
-    let mut buffer = Buffer::new(Charge::current());
+    let mut buffer = Buffer::new(Charge::current(), BacklogShare::default());
     buffer.set_shared_prefetch(Some(1));
     let link = subscribe(&mut buffer, FIRST, AckMode::Automatic, Some(1));
     offer(&mut buffer, FIRST, 1, 1).unwrap();
@@ -138,7 +139,7 @@ fn automatic_ack_ignores_prefetch_and_covers_only_yielded_messages() {
 
 #[test]
 fn yielded_messages_outlive_cancel_until_close() {
-    let mut buffer = Buffer::new(Charge::current());
+    let mut buffer = Buffer::new(Charge::current(), BacklogShare::default());
     let link = subscribe(&mut buffer, FIRST, EXPLICIT, None);
     let lease = offer(&mut buffer, FIRST, 1, 1).unwrap();
     offer(&mut buffer, FIRST, 2, 1).unwrap();
@@ -156,7 +157,7 @@ fn yielded_messages_outlive_cancel_until_close() {
 
 #[test]
 fn lost_lease_still_counts_toward_prefetch_and_can_be_acked() {
-    let mut buffer = Buffer::new(Charge::current());
+    let mut buffer = Buffer::new(Charge::current(), BacklogShare::default());
     let link = subscribe(&mut buffer, FIRST, EXPLICIT, Some(2));
     let lease = offer(&mut buffer, FIRST, 1, 1).unwrap();
     take_all(&mut buffer);

@@ -45,7 +45,8 @@ impl Drop for CancelGuard {
 
 impl Inbox {
     pub(super) fn new(shared: Arc<Shared>, session: SessionId, client: ClientInfo) -> Self {
-        let buffer = Arc::new(Mutex::new(Buffer::new(shared.budget.charge())));
+        let buffer = Buffer::new(shared.budget.charge(), shared.router.node.memory.share());
+        let buffer = Arc::new(Mutex::new(buffer));
         Self { shared, buffer, session, client, timeout: ROUTE_TIMEOUT }
     }
 

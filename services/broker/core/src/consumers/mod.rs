@@ -16,6 +16,7 @@
 //! **Invariant:** an ack is retried until it is in the log, the queue is deleted or the broker stops.
 
 mod buffer;
+mod buffer_memory;
 #[cfg(test)]
 mod buffer_tests;
 mod inbox;

@@ -320,6 +320,12 @@ pub enum MessageError {
          only the missing copies: {cause}"
     )]
     PartlyStored { cause: String },
+    /// Not applied: a broker with a replica of the queue has exhausted its memory budget.
+    #[error(
+        "broker `{broker}` has no memory left for queued messages: {used_bytes} of {limit} bytes are \
+         used; consume or purge messages, or raise broker.max_backlog_memory_bytes, then retry"
+    )]
+    MemoryLimit { broker: String, limit: u64, used_bytes: u64 },
 }
 
 /// The partition or queue in which an error occurred. It displays as the prefix of a message.

@@ -116,6 +116,7 @@ impl MessageError {
             Self::TooManyTopics { .. }
             | Self::TooManyKeys { .. }
             | Self::StorageLimit { .. }
+            | Self::MemoryLimit { .. }
             | Self::Fenced { fenced: Fenced::TooMany, .. } => Code::LimitReached,
             Self::Fenced { fenced: Fenced::Stale { .. }, .. } | Self::TransactionState { .. } => {
                 Code::ProducerFenced
@@ -161,6 +162,11 @@ impl From<MessageError> for Problem {
             MessageError::StorageLimit { prefix, limit, used_bytes } => problem
                 .with("limit", "storage")
                 .with("prefix", prefix)
+                .with("max", limit)
+                .with("value", used_bytes),
+            MessageError::MemoryLimit { broker, limit, used_bytes } => problem
+                .with("limit", "memory")
+                .with("broker", broker)
                 .with("max", limit)
                 .with("value", used_bytes),
             MessageError::RedriveRunning { id, .. } => problem.with("task", id),

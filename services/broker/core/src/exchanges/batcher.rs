@@ -4,10 +4,13 @@
 //! batches grow with the load and a single message does not wait. Each batch has a number by which
 //! its destination deduplicates it and rejects an overtaken copy. The batcher therefore retries an
 //! unknown outcome, and the order holds through a follower and across a leader change.
+//!
+//! The batchers share a message, but each encodes its own log entry. Those of a fan-out therefore take turns.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::{Entry, HashMap};
 use std::hash::{Hash, Hasher};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -16,16 +19,23 @@ use consensus::GroupId;
 use messaging::ids::Name;
 use mutex::Mutex;
 use runtime::Spawn as _;
+use tokio::time::timeout;
 
 use super::Exchanges;
 use super::direct::Position;
 use super::ticket::{Outcome, Ticket};
 use crate::error::{LogError, MessageError};
+use crate::memory::CopyPermit;
 use crate::retry::{Backoff, Failure};
 
 /// A batch ends with the message that reaches this size.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// The time after its arrival for which a message waits for an unavailable destination.
+/// The number of destinations up to which the copies of a message do not take turns.
+pub(super) const UNPACED_COPIES: usize = 4;
+/// The size up to which a copy does not take turns.
+const UNPACED_BYTES: usize = 4 << 10;
+/// The time for which a message waits for an unavailable destination. It counts from its arrival, or from
+/// the last advance of the copies that take turns.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF: Backoff = Backoff::constant_ms(20);
 
@@ -102,13 +112,66 @@ impl Exchanges {
 
     async fn run_batcher(self: Arc<Self>, key: BatcherKey) {
         while let Some(batch) = self.batchers.next_batch(&key) {
-            match &key {
-                BatcherKey::Queue(name) => Box::pin(self.store_in_queue(name, batch)).await,
-                BatcherKey::Partition(topic, number) => {
-                    Box::pin(self.store_in_partition(topic, *number, batch)).await;
-                }
+            let fanned_out = batch.iter().filter(|copy| copy.ticket.tally.copies > UNPACED_COPIES);
+            let bytes = fanned_out.map(|copy| copy.ticket.bytes).sum();
+            if bytes > UNPACED_BYTES {
+                Box::pin(self.store_in_turn(&key, batch, bytes)).await;
+            } else {
+                self.store_batch(&key, batch).await;
             }
         }
+    }
+
+    async fn store_batch(&self, key: &BatcherKey, batch: Vec<PendingCopy>) {
+        match key {
+            BatcherKey::Queue(name) => Box::pin(self.store_in_queue(name, batch)).await,
+            BatcherKey::Partition(topic, number) => {
+                Box::pin(self.store_in_partition(topic, *number, batch)).await;
+            }
+        }
+    }
+
+    async fn store_in_turn(&self, key: &BatcherKey, mut batch: Vec<PendingCopy>, bytes: usize) {
+        // A reference to an earlier ticket would delay its confirmation beyond those of later ones.
+        let last = batch[batch.len() - 1].ticket.clone();
+        let permit = match self.await_turn(last.accepted_at, bytes).await {
+            Ok(permit) => permit,
+            Err(error) => return finish_where(&mut batch, &Outcome::of_error(error), |_| true),
+        };
+        let stored = last.tally.stored();
+        self.store_batch(key, batch).await;
+        if let Some(permit) = permit.filter(|_| last.tally.stored() > stored) {
+            permit.succeed();
+        }
+    }
+
+    /// Waits until one copy of a fan-out may be encoded. Fails only if the copies before it do not advance.
+    pub(crate) async fn await_turn(
+        &self,
+        accepted_at: Instant,
+        bytes: usize,
+    ) -> Result<Option<CopyPermit>, MessageError> {
+        if bytes <= UNPACED_BYTES {
+            return Ok(None);
+        }
+        let mut admission = pin!(self.node.fan_out_window.admit(bytes as u64));
+        loop {
+            let remaining =
+                self.deadline(accepted_at).saturating_duration_since(self.node.clock.now());
+            let waiting = timeout(remaining, &mut admission);
+            match self.node.stop.run_until_cancelled(waiting).await {
+                Some(Ok(permit)) => return Ok(Some(permit)),
+                Some(Err(_)) if remaining.is_zero() => return Err(LogError::Saturated.into()),
+                Some(Err(_)) => (),
+                None => return Err(LogError::Stopped.into()),
+            }
+        }
+    }
+
+    fn deadline(&self, accepted_at: Instant) -> Instant {
+        let since_advance = self.node.fan_out_window.since_advance();
+        let advanced_at = since_advance.and_then(|since| self.node.clock.now().checked_sub(since));
+        accepted_at.max(advanced_at.unwrap_or(accepted_at)) + PUBLISH_TIMEOUT
     }
 
     /// Repeats a proposal while its destination is unavailable or overloaded. `is_numbered` also
@@ -121,7 +184,7 @@ impl Exchanges {
         is_numbered: bool,
         propose: impl FnMut() -> F,
     ) -> impl Future<Output = Result<T, MessageError>> {
-        let retry = self.node.retry_until(BACKOFF, accepted_at + PUBLISH_TIMEOUT);
+        let retry = self.node.retry_until(BACKOFF, self.deadline(accepted_at));
         retry.idempotent(is_numbered).run(propose, classify)
     }
 }
@@ -168,9 +231,9 @@ fn classify(error: &MessageError) -> Failure {
     tracing::debug!(%error, "cannot store a batch of published messages");
     match error {
         MessageError::Log(LogError::Overloaded | LogError::Saturated, _) => Failure::Transient,
-        MessageError::Log(LogError::Corrupt { .. }, _) | MessageError::StorageLimit { .. } => {
-            Failure::Permanent
-        }
+        MessageError::Log(LogError::Corrupt { .. }, _)
+        | MessageError::StorageLimit { .. }
+        | MessageError::MemoryLimit { .. } => Failure::Permanent,
         MessageError::Log(..) => Failure::of_outage(error),
         _ => Failure::Rejected,
     }

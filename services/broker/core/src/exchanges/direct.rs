@@ -70,6 +70,8 @@ pub(crate) struct DirectMessage {
     pub(crate) dedup_id: Option<String>,
     /// The approximate size in memory and in a log entry.
     pub(crate) bytes: usize,
+    /// The number of destinations that share the body.
+    pub(crate) copies: usize,
 }
 
 impl Exchanges {
@@ -77,7 +79,7 @@ impl Exchanges {
     pub(crate) fn store(
         self: &Arc<Self>,
         target: DirectTarget,
-        DirectMessage { record, dedup_id, bytes }: DirectMessage,
+        DirectMessage { record, dedup_id, bytes, copies }: DirectMessage,
         on_outcome: OnOutcome,
     ) {
         let ticket = Arc::new(Ticket {
@@ -86,7 +88,7 @@ impl Exchanges {
             outgoing: Outgoing { dedup_id, ..Outgoing::default() },
             bytes,
             accepted_at: self.node.clock.now(),
-            tally: Tally::with_callback(on_outcome),
+            tally: Tally::with_callback(on_outcome, copies),
         });
         self.enqueue(target.key, PendingCopy { ticket, group: Some(target.group) });
     }

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use messaging::ids::{Name, stable_hash};
 use messaging::routing::{Destination, RoutingError};
 
+use super::batcher::UNPACED_COPIES;
 use super::{ExchangeError, Exchanges, Route, Via};
 use crate::directory::{Directory, QueueHandle, TopicHandle};
 use crate::encoding::amqp;
@@ -198,9 +199,30 @@ impl Exchanges {
             check.run(&self.router, key).await?;
         }
         let stores = batch.copies.iter().map(|(destination, positions)| {
-            Box::pin(self.send_to(batch, destination, positions, key.clone()))
+            Box::pin(self.send_in_turn(batch, destination, positions, key.clone()))
         });
         combine(join_all(stores).await)
+    }
+
+    async fn send_in_turn(
+        &self,
+        batch: &RoutedBatch,
+        destination: &Destination,
+        positions: &[usize],
+        key: Option<PublishKey>,
+    ) -> Result<(), MessageError> {
+        let mut permit = None;
+        if batch.copies.len() > UNPACED_COPIES {
+            let sizes = positions.iter().map(|position| batch.jobs[*position].message.size_hint());
+            permit = self.await_turn(self.node.clock.now(), sizes.sum()).await?;
+        }
+        // Boxed, to keep the futures of the waiting copies small.
+        Box::pin(self.send_to(batch, destination, positions, key)).await?;
+        if let Some(permit) = permit {
+            permit.succeed();
+            chassis::budget::mark_progress();
+        }
+        Ok(())
     }
 
     async fn send_to(

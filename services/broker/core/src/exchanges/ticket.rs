@@ -113,6 +113,8 @@ pub(super) struct Ticket {
 /// Collects the outcomes of the copies. Dropping it confirms the message.
 pub(super) struct Tally {
     state: Mutex<TallyState>,
+    /// The number of destinations.
+    pub(super) copies: usize,
     span: Option<OperationSpan>,
     reply: Option<oneshot::Sender<Outcome>>,
     on_outcome: Option<OnOutcome>,
@@ -124,6 +126,7 @@ struct TallyState {
     /// The number of outcomes that are still expected.
     missing: usize,
     outcome: Outcome,
+    stored: usize,
     /// The position of the latest stored copy.
     position: Option<Position>,
 }
@@ -131,7 +134,7 @@ struct TallyState {
 impl TallyState {
     /// Returns a state that expects one outcome.
     const fn new() -> Mutex<Self> {
-        Mutex::new(Self { missing: 1, outcome: Outcome::Unroutable, position: None })
+        Mutex::new(Self { missing: 1, stored: 0, outcome: Outcome::Unroutable, position: None })
     }
 }
 
@@ -141,6 +144,7 @@ impl Tally {
         let (reply, confirmation) = oneshot::channel();
         let tally = Self {
             state: TallyState::new(),
+            copies: 1,
             span: Some(span),
             reply: Some(reply),
             on_outcome: None,
@@ -149,10 +153,17 @@ impl Tally {
         (tally, Confirmation(confirmation))
     }
 
-    /// Returns a tally that reports one outcome to a callback.
-    pub(super) fn with_callback(on_outcome: OnOutcome) -> Self {
+    /// Returns a tally that reports the outcome of one of `copies` copies to a callback.
+    pub(super) fn with_callback(on_outcome: OnOutcome, copies: usize) -> Self {
         let on_outcome = Some(on_outcome);
-        Self { state: TallyState::new(), span: None, reply: None, on_outcome, _reservation: None }
+        Self {
+            state: TallyState::new(),
+            copies,
+            span: None,
+            reply: None,
+            on_outcome,
+            _reservation: None,
+        }
     }
 
     pub(super) fn set_position(&self, position: Position) {
@@ -163,12 +174,19 @@ impl Tally {
 
     /// Sets the number of copies, before any of them is stored.
     pub(super) fn expect(&mut self, copies: usize) {
+        self.copies = copies;
         self.state.get_mut().missing = copies;
+    }
+
+    /// Returns the number of copies that are stored so far.
+    pub(super) fn stored(&self) -> usize {
+        self.state.lock().stored
     }
 
     pub(super) fn record(&self, outcome: &Outcome) {
         let mut state = self.state.lock();
         state.missing -= 1;
+        state.stored += usize::from(matches!(outcome, Outcome::Stored));
         if outcome.severity() > state.outcome.severity() {
             state.outcome = outcome.clone();
         }

@@ -13,7 +13,7 @@ use super::{Delivery, Hub, Message, Pause};
 /// The capacity that the list of receivers keeps between batches.
 const RETAINED_RECEIVERS: usize = 64;
 
-/// The size of its deliveries at which a batch ends. Each subscriber gets a copy of each message, so
+/// The size of its deliveries at which a batch ends. Each subscriber gets a copy of a small message, so
 /// one read buffer for thousands of them would otherwise exhaust the memory budget before any has run.
 const MAX_DELIVERED_BYTES: u64 = 16 << 20;
 

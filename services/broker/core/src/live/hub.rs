@@ -19,6 +19,8 @@ use super::reply_grants::GrantsByToken;
 use super::table::Table;
 use crate::config::Settings;
 use crate::losses::{LossKind, RecentLosses};
+use crate::memory::{BacklogBudget, BacklogShare};
+use crate::node::Node;
 
 /// The live subjects of one broker.
 pub struct Hub {
@@ -29,6 +31,8 @@ pub struct Hub {
     pub(super) reply_grants: GrantsByToken,
     /// `None` in unit tests.
     budget: Option<Budget>,
+    /// `None` in unit tests.
+    memory: Option<BacklogBudget>,
     /// `None` in unit tests.
     losses: Option<Arc<RecentLosses>>,
     settings: LiveSettings,
@@ -48,17 +52,17 @@ struct CacheLine<T>(T);
 impl Hub {
     pub(crate) fn new(
         context: &Context<Settings>,
-        node: NodeId,
+        node: &Node,
         captures: Arc<Captures>,
-        losses: Arc<RecentLosses>,
     ) -> Arc<Self> {
         let has_tokens = context.token_verifier().is_some();
         let inboxes = if has_tokens { InboxRule::Private } else { InboxRule::Public };
         let hub = Arc::new(Self {
             captures: Some(captures),
             budget: Some(context.budget().clone()),
-            losses: Some(losses),
-            ..Self::detached(node, &context.config, inboxes, &context.metrics)
+            memory: Some(node.memory.clone()),
+            losses: Some(node.losses.clone()),
+            ..Self::detached(node.id(), &context.config, inboxes, &context.metrics)
         });
         if has_tokens {
             let expiring = hub.clone();
@@ -80,6 +84,7 @@ impl Hub {
             node,
             captures: None,
             budget: None,
+            memory: None,
             losses: None,
             metrics: Metrics::new(registry),
             reply_grants: GrantsByToken::default(),
@@ -120,6 +125,11 @@ impl Hub {
     /// Returns an empty charge to the memory budget.
     pub(super) fn charge(&self) -> Charge {
         self.budget.as_ref().map_or_else(Charge::current, Budget::charge)
+    }
+
+    /// Returns an empty share of the budget for backlogs.
+    pub(super) fn backlog_share(&self) -> BacklogShare {
+        self.memory.as_ref().map(BacklogBudget::share).unwrap_or_default()
     }
 
     /// Returns a number that is not 0, and that this hub has not returned before.

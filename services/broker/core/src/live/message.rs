@@ -1,6 +1,7 @@
 //! A live message, borrowed from its publisher's buffer or owned.
 
 use bytes::Bytes;
+use chassis::payload;
 
 /// A live message that borrows its parts. The subject and the reply subject of a delivered message
 /// are valid UTF-8.
@@ -22,7 +23,7 @@ impl Message<'_> {
     }
 }
 
-/// A copy of a live message.
+/// A copy of a live message. All copies share its large parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OwnedMessage {
     pub subject: String,
@@ -48,8 +49,8 @@ impl From<&Message<'_>> for OwnedMessage {
         Self {
             subject: text(message.subject),
             reply: (!message.reply.is_empty()).then(|| text(message.reply)),
-            headers: Bytes::copy_from_slice(message.headers),
-            payload: Bytes::copy_from_slice(message.payload),
+            headers: payload::copy(message.headers),
+            payload: payload::copy(message.payload),
         }
     }
 }

@@ -79,6 +79,8 @@ impl QueueSubscription {
         let message = queue.messages.pop_front()?;
         let was_congested = queue.bytes > HIGH_WATER_BYTES / 2;
         let bytes = queue.bytes - queued_bytes(&message.borrow());
+        queue.charge.unshare(&message.headers);
+        queue.charge.unshare(&message.payload);
         queue.resize(bytes);
         if queue.messages.is_empty() {
             queue.messages.shrink_to(RETAINED_MESSAGES);
@@ -137,6 +139,9 @@ impl Sink for QueueSink {
             return Delivery::Dropped;
         }
         let bytes = queue.bytes + queued_bytes(message);
+        let message = OwnedMessage::from(message);
+        queue.charge.share(&message.headers);
+        queue.charge.share(&message.payload);
         if bytes > self.hub.settings().max_pending_bytes || !queue.resize(bytes) {
             self.hub.metrics.dropped_messages.add(queue.messages.len() as u64);
             self.hub.count_slow_subscriber("rest", &"a REST subscriber");
@@ -144,7 +149,7 @@ impl Sink for QueueSink {
             self.drained.notify_waiters();
             return Delivery::Dropped;
         }
-        queue.messages.push_back(message.into());
+        queue.messages.push_back(message);
         if bytes > HIGH_WATER_BYTES { Delivery::Congested } else { Delivery::Queued }
     }
 

@@ -26,7 +26,7 @@ use crate::retry::Backoff;
 use crate::storage::log::record_bytes;
 use crate::trace;
 
-/// The size of the stores in flight at which a mover reads no further messages.
+/// The size of the messages in flight at which a mover reads no further messages.
 const MAX_STORING_BYTES: u64 = 32 << 20;
 /// The time for which new messages wait for the previous batch. A destination that takes longer falls
 /// behind the others, and its messages are read from the log again.
@@ -99,7 +99,8 @@ struct Mover {
 
 /// The stores in flight.
 struct Stores {
-    bytes: BTreeMap<GroupId, u64>,
+    /// The size of the read from which each store has its messages. The stores of one read share it.
+    bytes: BTreeMap<GroupId, Arc<u64>>,
     sender: mpsc::Sender<StoreResult>,
     results: mpsc::Receiver<StoreResult>,
 }
@@ -131,7 +132,8 @@ impl Stores {
     }
 
     fn is_at_limit(&self) -> bool {
-        self.bytes.values().sum::<u64>() >= MAX_STORING_BYTES
+        let shares = self.bytes.values().map(|read| **read / Arc::strong_count(read) as u64);
+        shares.sum::<u64>() >= MAX_STORING_BYTES
     }
 }
 
@@ -242,12 +244,11 @@ impl Mover {
         }
         let routed = self.source.route(ids).await?;
         let ReadBatch { messages, sinks } = self.assign(ids, routed);
+        let bytes: Arc<u64> =
+            Arc::new(messages.values().map(|message| record_bytes(&message.record)).sum());
         let mut stores = Vec::new();
         let mut is_retry = true;
         for (group, sink) in sinks {
-            if self.stores.is_at_limit() {
-                break;
-            }
             let is_read = |id: &u64| messages.contains_key(id);
             let Some(batch) = self.lanes.start_store(group, Instant::now(), is_read) else {
                 continue;
@@ -255,8 +256,7 @@ impl Mover {
             is_retry &= batch.is_retry;
             let cyclic = if batch.was_full { self.source.cyclic_send(&sink).await } else { None };
             let messages: Vec<_> = batch.ids.iter().map(|id| messages[id].clone()).collect();
-            let bytes = messages.iter().map(|message| record_bytes(&message.record)).sum();
-            self.stores.bytes.insert(group, bytes);
+            self.stores.bytes.insert(group, bytes.clone());
             stores.push(Store { sink, ids: batch.ids, messages, cyclic });
         }
         let started = stores.iter().map(|store| store.sink.group()).collect();

@@ -16,6 +16,7 @@ use crate::error::{LogError, MessageError};
 use crate::exchanges::Exchanges;
 use crate::queues::send;
 use crate::route::{Deduplication, Router};
+use crate::storage::log::record_bytes;
 use crate::topics::Topics;
 use crate::topics::publish::{partition_for_key, partition_of_key};
 
@@ -85,6 +86,26 @@ impl Sink {
 
     /// Stores as many of the messages as fit. They come from the queue or topic `from`.
     pub(super) async fn store(
+        &self,
+        exchanges: &Exchanges,
+        from: &Name,
+        messages: &[Arc<MovedMessage>],
+        cyclic: Option<CyclicSend>,
+    ) -> MoveProgress {
+        let bytes: u64 = messages.iter().map(|message| record_bytes(&message.record)).sum();
+        let permit = match exchanges.await_turn(exchanges.node.clock.now(), bytes as usize).await {
+            Ok(permit) => permit,
+            Err(error) => return MoveProgress { count: 0, error: Some(error) },
+        };
+        // Boxed, to keep the futures of the waiting stores small.
+        let progress = Box::pin(self.store_copies(exchanges, from, messages, cyclic)).await;
+        if let Some(permit) = permit.filter(|_| progress.count > 0) {
+            permit.succeed();
+        }
+        progress
+    }
+
+    async fn store_copies(
         &self,
         exchanges: &Exchanges,
         from: &Name,
@@ -270,6 +291,7 @@ pub(super) const fn is_full(error: &MessageError) -> bool {
         error,
         MessageError::QueueFull { .. }
             | MessageError::StorageLimit { .. }
+            | MessageError::MemoryLimit { .. }
             | MessageError::TooManyKeys { .. }
     )
 }

@@ -26,6 +26,7 @@ pub struct Job {
     pub ack_id: AckId,
     /// The lease and the queue's metadata of the message.
     pub receipt: Receipt,
+    #[serde(deserialize_with = "crate::memory::shared::record")]
     pub record: Record,
 }
 
@@ -146,12 +147,10 @@ impl MessageSource for QueueSource {
         if received.receipts.is_empty() {
             return Ok(PollResult { messages: Vec::new(), next_due: received.next_due });
         }
-        let count =
-            log::reserve_fitting(&received.receipts, |receipt| receipt.stored.size.total())?;
-        let receipts = &received.receipts[..count];
+        let receipts = &received.receipts;
         let stored: Vec<_> =
             receipts.iter().map(|receipt| (MessageId(receipt.taken.id), &receipt.stored)).collect();
-        let records = log::read_queued(group, &stored, &router.node.entry_cache);
+        let records = log::read_for_response(group, &stored, &router.node.entry_cache);
         let (records, confirmed) = tokio::join!(records, self.ctx.confirm());
         confirmed?;
         let records = records?;

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use chassis::payload::Parts;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
@@ -39,7 +40,7 @@ pub(crate) trait ErasedOp<H: GroupHandle>: Send + Sync {
     fn decode_outcome(&self, body: &[u8]) -> Outcome;
 
     /// Returns the function that encodes the outcome for a peer. It outlives the operation.
-    fn outcome_encoder(&self) -> fn(Outcome) -> Vec<u8>;
+    fn outcome_encoder(&self) -> fn(Outcome) -> Parts;
 }
 
 /// The feature state of an operation.
@@ -87,7 +88,7 @@ impl<S: OpState, O: Op<S>> ErasedOp<O::On> for WithState<O, S> {
         erase_reply(wire::decode_outcome::<O::Reply>(body))
     }
 
-    fn outcome_encoder(&self) -> fn(Outcome) -> Vec<u8> {
+    fn outcome_encoder(&self) -> fn(Outcome) -> Parts {
         encode_outcome::<O::Reply>
     }
 }
@@ -100,7 +101,7 @@ fn restore_reply<R: 'static>(outcome: Outcome) -> Result<R, MessageError> {
     Ok(*outcome?.downcast().expect("an operation returns its own reply type"))
 }
 
-fn encode_outcome<R: serde::Serialize + 'static>(outcome: Outcome) -> Vec<u8> {
+fn encode_outcome<R: serde::Serialize + 'static>(outcome: Outcome) -> Parts {
     wire::encode_reply(&restore_reply::<R>(outcome))
 }
 

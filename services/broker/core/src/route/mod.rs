@@ -26,6 +26,7 @@
 mod attempt;
 pub(crate) mod boxed_op;
 pub(crate) mod causal_time;
+pub(crate) mod deferred_reply;
 mod op;
 mod peer;
 pub(crate) mod peer_probe;

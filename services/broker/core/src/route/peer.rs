@@ -17,12 +17,14 @@ use resilience::{Clock as _, SystemClock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::deferred_reply::{self, DeferredReplies, ReplyFetcher, Ticket};
 use super::peer_probe::PeerProbe;
 use super::served_by::Recorder;
 use super::wire::{self, Header};
 use super::{Op, OpKind, causal_time};
 use crate::directory::{KafkaAddress, NamedKafkaAddresses};
 use crate::error::{LogError, MessageError};
+use crate::memory::MemoryUsage;
 use crate::node::Node;
 
 /// Time for the response to a peer call to start, in addition to the duration of its long poll and of
@@ -74,6 +76,7 @@ impl CallOptions {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     pub(super) cluster: u64,
+    pub(crate) deferred_replies: DeferredReplies,
     trust: Arc<TlsConfig>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// The addresses that this broker reports in its responses to probes.
@@ -87,6 +90,7 @@ struct Peer {
     name: Arc<str>,
     url: String,
     client: Client,
+    fetcher: Arc<ReplyFetcher>,
     probe: Arc<PeerProbe>,
 }
 
@@ -138,14 +142,15 @@ impl Peers {
         }
         let base_url = Url::parse(url).ok();
         let client = base_url.and_then(|base_url| {
-            Some((wire::client(&base_url, &self.trust, wire::MAX_BYTES)?, base_url))
+            let connect = || wire::client(&base_url, &self.trust, wire::MAX_BYTES);
+            Some((connect()?, Arc::new(ReplyFetcher::new(connect()?)), base_url))
         });
-        let Some((client, base_url)) = client else {
+        let Some((client, fetcher, base_url)) = client else {
             tracing::warn!(name, url, "broker has an invalid peer URL");
             return;
         };
         let probe = Arc::new(PeerProbe::new(&base_url, &self.trust));
-        let peer = Peer { name: name.into(), url: url.to_owned(), client, probe };
+        let peer = Peer { name: name.into(), url: url.to_owned(), client, fetcher, probe };
         if let Some(previous) = peers.insert(node, peer) {
             previous.probe.retire();
         }
@@ -175,6 +180,13 @@ impl Peers {
         let peers = self.peers.lock();
         let reports = peers.iter().map(|(node, peer)| (*node, peer.probe.reachable()));
         reports.filter(|(_, reached)| !reached.is_empty()).collect()
+    }
+
+    /// Returns the peers that last reported an exhausted memory budget.
+    pub(crate) fn out_of_memory(&self) -> Vec<(NodeId, MemoryUsage)> {
+        let peers = self.peers.lock();
+        let usage = |peer: &Peer| *peer.probe.exhausted_memory.lock();
+        peers.iter().filter_map(|(node, peer)| Some((*node, usage(peer)?))).collect()
     }
 
     pub(crate) fn broken_links(&self) -> BTreeSet<NodeId> {
@@ -242,7 +254,15 @@ impl Peers {
         body: Vec<u8>,
         recorder: Box<dyn Recorder + 'a>,
     ) -> BoxFuture<'a, Result<Bytes, MessageError>> {
-        Box::pin(self.send(node, to, options, body, recorder))
+        Box::pin(async move {
+            let reply = self.send(node, to, options, body, recorder).await?;
+            let Some(ticket) = Ticket::decode(&reply) else { return Ok(reply) };
+            let peer = self.get(to).ok_or(LogError::NoLocalReplica)?;
+            let fetched = Box::pin(peer.fetcher.fetch(ticket, &peer.probe)).await;
+            let unreachable =
+                |error| LogError::Unreachable { reason: format!("{}: {error}", peer.name) };
+            Ok(fetched.map_err(unreachable)?)
+        })
     }
 
     async fn send(
@@ -271,6 +291,9 @@ impl Peers {
             Some(time) => call.header(causal_time::HEADER, &time),
             None => call,
         };
+        let _counted = peer.fetcher.count_call();
+        let accepts_ticket = options.is_idempotent && peer.fetcher.is_busy();
+        let call = call.maybe_header(deferred_reply::HEADER, accepts_ticket.then_some("1"));
         let unresponsive =
             || LogError::Unreachable { reason: format!("{} does not respond", peer.name) };
         let sent = if options.is_idempotent {

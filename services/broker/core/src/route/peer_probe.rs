@@ -23,6 +23,7 @@ use tokio::sync::watch;
 
 use super::Router;
 use crate::directory::NamedKafkaAddresses;
+use crate::memory::MemoryUsage;
 use crate::time::{Clocks, MAX_CLOCK_DIFFERENCE, Time};
 
 /// The path of the probe on the peer listener.
@@ -43,6 +44,9 @@ pub(crate) struct TimeResponse {
     /// Its cluster time. Older releases do not send it.
     #[serde(default)]
     pub(crate) cluster_ms: Option<u64>,
+    /// Its memory budget, while that is exhausted. Older releases have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) exhausted_memory: Option<MemoryUsage>,
     /// See [`Clocks::is_new`].
     #[serde(default)]
     pub(crate) is_new: bool,
@@ -67,6 +71,8 @@ pub(super) struct PeerProbe {
     has_failed: watch::Sender<bool>,
     /// Its clocks, while it is reachable.
     clocks: Mutex<Option<Clocks>>,
+    /// `None` while it does not respond, so that a failed broker blocks no send.
+    pub(super) exhausted_memory: Mutex<Option<MemoryUsage>>,
     is_impaired: AtomicBool,
     /// The brokers that it reaches. The set is empty while it does not respond.
     reachable: Mutex<BTreeSet<NodeId>>,
@@ -80,6 +86,7 @@ impl PeerProbe {
             client: super::wire::client(url, trust, MAX_BYTES),
             has_failed: watch::Sender::new(false),
             clocks: Mutex::default(),
+            exhausted_memory: Mutex::default(),
             is_impaired: AtomicBool::new(false),
             reachable: Mutex::default(),
             kafka_listeners: Mutex::default(),
@@ -133,6 +140,8 @@ impl PeerProbe {
             // An error response, from an older or starting broker, still proves liveness.
             Err(error) => (error.status.is_some(), None),
         };
+        *self.exhausted_memory.lock() =
+            response.as_ref().and_then(|response| response.exhausted_memory);
         let is_impaired = response.as_ref().is_some_and(|response| response.is_impaired);
         self.is_impaired.store(is_impaired, Ordering::Relaxed);
         let reachable = response.as_ref().map(|response| response.reachable.clone());

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use chassis::payload::Parts;
 use consensus::{GroupId, NodeId};
 use futures_util::future::{BoxFuture, join_all, select_all};
 use messaging::catalog::{CATALOG, MAX_PARTITIONS_BEFORE_V11};
@@ -56,13 +57,17 @@ impl CombinedCall {
     /// Awaits the executions of the operations: the first one of long polls, and otherwise all.
     pub(crate) async fn gather(
         &self,
-        executions: Vec<BoxFuture<'_, Option<Vec<u8>>>>,
+        executions: Vec<BoxFuture<'_, Option<Parts>>>,
     ) -> Vec<EncodedOutcome> {
         if self.wait_ms == 0 || executions.is_empty() {
-            return join_all(executions).await.into_iter().enumerate().collect();
+            let outcomes = join_all(executions).await.into_iter();
+            return outcomes
+                .map(|outcome| outcome.map(Parts::into_contiguous))
+                .enumerate()
+                .collect();
         }
         let (outcome, position, _) = select_all(executions).await;
-        vec![(position, outcome)]
+        vec![(position, outcome.map(Parts::into_contiguous))]
     }
 }
 
@@ -106,7 +111,7 @@ impl Router {
         let mut request = CombinedCall { kind: <O as Op>::KIND, ops: Vec::new(), wait_ms: 0 };
         for position in positions {
             let PartitionCall { partition, op } = &calls[*position];
-            request.ops.push((partition.id(), wire::encode_reply(op)));
+            request.ops.push((partition.id(), wire::encode_reply(op).into_contiguous()));
             request.wait_ms = request.wait_ms.max(Op::wait_ms(op));
         }
         let mut replies = Vec::new();

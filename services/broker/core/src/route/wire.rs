@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use chassis::payload::Parts;
 use client::http::{Client, Config};
 use client::{TlsConfig, Url};
 use consensus::{GroupId, NodeId};
+use postcard::ser_flavors::Flavor;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -46,8 +48,31 @@ pub(crate) fn encode(header: &Header, op: &impl Serialize) -> Vec<u8> {
     bytes.expect("encoding an operation into a Vec cannot fail")
 }
 
-pub(crate) fn encode_reply(reply: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(reply, Vec::new()).expect("encoding a reply into a Vec cannot fail")
+/// Encodes a reply without copying the large payloads that other replies also carry.
+pub(crate) fn encode_reply(reply: &impl Serialize) -> Parts {
+    let encoded = postcard::serialize_with_flavor(reply, PartsFlavor::default());
+    encoded.expect("encoding a reply into memory cannot fail")
+}
+
+#[derive(Default)]
+struct PartsFlavor(Parts);
+
+impl Flavor for PartsFlavor {
+    type Output = Parts;
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.tail().push(byte);
+        Ok(())
+    }
+
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.put(bytes);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Parts> {
+        Ok(self.0)
+    }
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {

@@ -10,6 +10,8 @@ use consensus::{GroupId, Index};
 use mutex::Mutex;
 use raft_node::Entry;
 
+use crate::memory::CopyWindow;
+
 /// Maximum number of entries. It is small because the search is linear.
 const MAX_ENTRIES: usize = 64;
 const MAX_BYTES: usize = 8 << 20;
@@ -18,6 +20,8 @@ const MAX_BYTES: usize = 8 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct EntryCache {
     cached: Mutex<CachedEntries>,
+    /// Paces the reads of large messages from all queues, until they share their bodies.
+    pub(super) read_window: CopyWindow,
 }
 
 #[derive(Debug, Default)]

@@ -20,7 +20,11 @@ use super::partition_waiters::PartitionWaiters;
 use super::removals::RemovalJournal;
 use super::reply_waiters::ReplyWaiters;
 use super::stream_waiters::StreamWaiters;
+use crate::memory::{BacklogBudget, BacklogShare, CopyWindow};
 use crate::time::Time;
+
+/// The resident memory that a queued message takes on each replica.
+const QUEUED_MESSAGE_BYTES: u64 = 110;
 
 #[derive(Debug, Default)]
 pub(crate) struct CatalogMachine {
@@ -34,6 +38,8 @@ pub(crate) struct PartitionMachine {
     pub state: Partition,
     pub waiters: PartitionWaiters,
     pub cache_key: ReplicaKey,
+    /// Paces large reads, until they share their entries.
+    pub read_window: CopyWindow,
     waker: MaintenanceWaker,
     pub captures: Captures,
     stamps: StampObserver,
@@ -43,6 +49,7 @@ pub(crate) struct PartitionMachine {
 pub(crate) struct QueueMachine {
     pub state: Queue,
     pub reply_waiters: ReplyWaiters,
+    memory: BacklogShare,
     waker: MaintenanceWaker,
     pub captures: Captures,
     stamps: StampObserver,
@@ -52,6 +59,8 @@ pub(crate) struct QueueMachine {
 pub(crate) struct StreamsMachine {
     pub state: Streams,
     pub waiters: StreamWaiters,
+    /// Paces large reads, until they share their entries.
+    pub read_window: CopyWindow,
     pub captures: Captures,
     stamps: StampObserver,
 }
@@ -99,7 +108,7 @@ impl MaintenanceWaker {
 /// A state machine with leader-local state, such as leases.
 pub(crate) trait HostedMachine: StateMachine + Default {
     /// Creates the empty state machine of a running replica.
-    fn new(time: &Time) -> Self;
+    fn new(time: &Time, memory: &BacklogBudget) -> Self;
     /// Starts leadership. `epoch` identifies this term's leases, and `maintenance` wakes the leader
     /// task.
     fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>);
@@ -160,7 +169,7 @@ impl StateMachine for PartitionMachine {
 }
 
 impl HostedMachine for PartitionMachine {
-    fn new(time: &Time) -> Self {
+    fn new(time: &Time, _: &BacklogBudget) -> Self {
         Self { stamps: StampObserver::new(time), ..Self::default() }
     }
 
@@ -172,6 +181,12 @@ impl HostedMachine for PartitionMachine {
     fn follow(&mut self) {
         self.state.follow();
         self.waker = MaintenanceWaker::default();
+    }
+}
+
+impl QueueMachine {
+    fn count_memory(&mut self) {
+        self.memory.set(self.state.len() * QUEUED_MESSAGE_BYTES);
     }
 }
 
@@ -194,6 +209,7 @@ impl StateMachine for QueueMachine {
         if self.state.is_sealed() || has_dead_letters || may_drop_head {
             self.waker.wake();
         }
+        self.count_memory();
         self.captures.observe(entry, &reply);
         for correlation in self.state.take_answered() {
             self.reply_waiters.wake(correlation);
@@ -209,7 +225,9 @@ impl StateMachine for QueueMachine {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.captures.interrupt();
-        self.state.restore(snapshot).map_err(unreadable)
+        self.state.restore(snapshot).map_err(unreadable)?;
+        self.count_memory();
+        Ok(())
     }
 
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
@@ -218,8 +236,8 @@ impl StateMachine for QueueMachine {
 }
 
 impl HostedMachine for QueueMachine {
-    fn new(time: &Time) -> Self {
-        Self { stamps: StampObserver::new(time), ..Self::default() }
+    fn new(time: &Time, memory: &BacklogBudget) -> Self {
+        Self { memory: memory.share(), stamps: StampObserver::new(time), ..Self::default() }
     }
 
     fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>) {
@@ -262,7 +280,7 @@ impl StateMachine for StreamsMachine {
 }
 
 impl HostedMachine for StreamsMachine {
-    fn new(time: &Time) -> Self {
+    fn new(time: &Time, _: &BacklogBudget) -> Self {
         Self { stamps: StampObserver::new(time), ..Self::default() }
     }
 

@@ -11,9 +11,12 @@
 //! consumers can always free space. A message that arrives from another name is a new one for it.
 //!
 //! A limit also covers the server-named queues of the tokens under its prefix.
+//!
+//! A send to a queue also needs [memory](crate::memory) on every broker that has a replica of it.
 
 mod account;
 mod gauges;
+mod memory;
 mod usage;
 
 use std::collections::HashMap;
@@ -52,6 +55,7 @@ pub struct StorageLimiter {
     /// The prefixes that this broker has measured.
     meters: Mutex<HashMap<String, Arc<Meter>>>,
     rejections: Family<Counter>,
+    memory_rejections: Counter,
     measurements: Counter,
 }
 
@@ -105,6 +109,10 @@ impl StorageLimiter {
                 "Writes that this broker rejected because a storage limit was reached",
                 &["prefix"],
             ),
+            memory_rejections: registry.counter(
+                "messaging_quartet_backlog_memory_rejections",
+                "Sends that this broker rejected because a replica of the queue had no memory left",
+            ),
             measurements: registry.counter(
                 "messaging_quartet_storage_limit_measurements",
                 "Measurements of the usage under a storage limit by this broker",
@@ -135,6 +143,7 @@ impl StorageLimiter {
         if is_internal(queue) {
             return Ok(StoragePermit::default());
         }
+        self.check_memory(queue)?;
         self.admit(queue.as_str(), bytes).await
     }
 

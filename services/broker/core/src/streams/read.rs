@@ -19,7 +19,9 @@ use super::Streams;
 use super::expiry::TouchStream;
 use crate::directory::StreamsHandle;
 use crate::error::{LogError, MessageError};
+use crate::memory::CopyWindow;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
+use crate::storage::log::PACED_READ_BYTES;
 use crate::storage::state_machine::StreamsMachine;
 
 /// A page ends with the append that brings it to this size.
@@ -53,6 +55,7 @@ pub struct StreamView {
     pub tail: Position,
     pub closed: bool,
     /// The data of the range, one element per append.
+    #[serde(deserialize_with = "crate::memory::shared::payloads")]
     pub appends: Vec<Bytes>,
 }
 
@@ -121,6 +124,7 @@ struct Plan {
     stream: Arc<Stream>,
     start: Position,
     pieces: Vec<Piece>,
+    read_window: CopyWindow,
 }
 
 impl Op for ReadStream {
@@ -173,7 +177,7 @@ impl ReadStream {
             let start = stream.skip_gap(start);
             let is_within = start.appends < stream.tail.appends || start == stream.tail;
             let pieces = stream.from(start, MAX_PAGE_BYTES);
-            let plan = Plan { stream, start, pieces };
+            let plan = Plan { stream, start, pieces, read_window: machine.read_window.clone() };
             if is_within { Ok(plan) } else { Err(MessageError::NoSuchPosition) }
         };
         ctx.group.query(query).await?
@@ -200,7 +204,10 @@ async fn read_page(
     let is_full = |page: &Page| page.end.bytes - start.bytes >= MAX_PAGE_BYTES;
     let mut charge = Charge::current();
     let unread = plan.stream.tail.bytes.saturating_sub(start.bytes);
-    charge.wait_for(unread.min(MAX_PAGE_BYTES)).await.map_err(|_| LogError::Overloaded)?;
+    let bytes = unread.min(MAX_PAGE_BYTES);
+    let _permit =
+        if bytes >= PACED_READ_BYTES { Some(plan.read_window.admit(bytes).await) } else { None };
+    charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
     for piece in &plan.pieces {
         let mut position = piece.start;
         let mut index = piece.first.0;
@@ -224,7 +231,7 @@ async fn read_page(
                     return Err(MessageError::NoSuchPosition);
                 }
                 if position.appends >= start.appends {
-                    page.appends.push(body);
+                    page.appends.push(chassis::payload::share(body));
                     page.end = after;
                 }
                 position = after;

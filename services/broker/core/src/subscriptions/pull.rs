@@ -48,6 +48,7 @@ pub struct PulledMessage {
     pub taken: LeasedMessage,
     /// The time at which it was published or redriven.
     pub at_ms: Millis,
+    #[serde(deserialize_with = "crate::memory::shared::record")]
     pub record: Record,
 }
 

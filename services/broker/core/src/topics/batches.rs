@@ -63,7 +63,8 @@ pub(crate) struct Batches {
 impl From<Batches> for Fetched {
     fn from(batches: Batches) -> Self {
         let Batches { start, end, next, bytes, messages, seen } = batches;
-        let parts = if bytes.is_empty() { Vec::new() } else { vec![bytes] };
+        let parts =
+            if bytes.is_empty() { Vec::new() } else { vec![chassis::payload::share(bytes)] };
         let records = FetchedRecords { parts, record_count: messages, ..FetchedRecords::default() };
         Self { bounds: Bounds { start, stable_end: end, end }, next, records, seen }
     }

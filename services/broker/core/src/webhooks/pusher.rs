@@ -179,8 +179,8 @@ impl Pusher {
             message: &message,
         };
         let call = async {
-            let request = request::build(&outgoing, &self.webhook.url, &self.push, &node.time);
-            self.webhooks.caller.post(request).await
+            let split = request::build(&outgoing, &self.webhook.url, &self.push, &node.time);
+            self.webhooks.caller.post_with_rest(split.request, split.rest).await
         };
         let result = span.instrument(call).await;
         if let Some(span) = span.recorded() {

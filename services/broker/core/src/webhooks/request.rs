@@ -23,6 +23,12 @@ pub(super) struct Outgoing<'a> {
     pub(super) message: &'a PulledMessage,
 }
 
+/// A request whose body continues with `rest`, so that it shares a large payload with other requests.
+pub(super) struct SplitRequest {
+    pub(super) request: WebhookRequest,
+    pub(super) rest: Vec<Bytes>,
+}
+
 /// The `webhook-id` of a message, for the subscription that was created at `created_ms`.
 ///
 /// It is a digest of replicated, immutable data, so every leader computes the same id for every
@@ -47,12 +53,7 @@ pub(super) fn id(created_ms: Millis, message: &PulledMessage) -> String {
 }
 
 /// Builds the webhook request for a message, with the context of the current span.
-pub(super) fn build(
-    outgoing: &Outgoing<'_>,
-    url: &Url,
-    push: &Push,
-    time: &Time,
-) -> WebhookRequest {
+pub(super) fn build(outgoing: &Outgoing<'_>, url: &Url, push: &Push, time: &Time) -> SplitRequest {
     let id = outgoing.id;
     let message = outgoing.message;
     let mut headers = HeaderMap::new();
@@ -65,7 +66,18 @@ pub(super) fn build(
     let body = format(&mut headers, &message.record, push, |record| {
         Event::of(record, outgoing.topic, id, at_ms)
     });
-    signed_request(headers, body, url, push, id, time)
+    let mut request = signed_request(headers, join(&body), url, push, id, time);
+    // Only the signature needs the body in one buffer.
+    let mut parts = body.into_iter();
+    request.body = parts.next().unwrap_or_default();
+    SplitRequest { request, rest: parts.collect() }
+}
+
+fn join(parts: &[Bytes]) -> Bytes {
+    match parts {
+        [whole] => whole.clone(),
+        parts => parts.concat().into(),
+    }
 }
 
 /// Builds the request of a webhook test, in the format of the subscription's messages.
@@ -80,16 +92,16 @@ pub(super) fn test(topic: &str, url: &Url, push: &Push, time: &Time) -> WebhookR
     }
     let record = Record { envelope, body: Bytes::from_static(br#"{"type":"quartet.test"}"#) };
     let body = format(&mut headers, &record, push, |envelope| Event::of(envelope, topic, &id, 0));
-    signed_request(headers, body, url, push, &id, time)
+    signed_request(headers, join(&body), url, push, &id, time)
 }
 
-/// Adds the headers of a message in the webhook's format, and returns the body.
+/// Adds the headers of a message in the webhook's format, and returns the parts of the body.
 fn format<'a>(
     headers: &mut HeaderMap,
     Record { envelope, body }: &'a Record,
     push: &Push,
     to_event: impl FnOnce(&'a Envelope) -> Event<'a>,
-) -> Bytes {
+) -> Vec<Bytes> {
     match push.format {
         PushFormat::Raw => raw(headers, envelope),
         // In binary mode, a receiver would mistake data of a CloudEvents type for the event itself.
@@ -101,10 +113,10 @@ fn format<'a>(
         }
         PushFormat::CloudeventsBinary | PushFormat::CloudeventsStructured => {
             put(headers, header::CONTENT_TYPE.as_str(), cloudevents::STRUCTURED);
-            return to_event(envelope).document(body);
+            return to_event(envelope).document(body).finish();
         }
     }
-    body.clone()
+    vec![body.clone()]
 }
 
 fn signed_request(

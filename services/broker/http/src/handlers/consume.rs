@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use api::broker::{
-    AckOutcome, AckRequest, AckResult, DEFAULT_RECEIVE, Deliveries, Delivery, ExtendRequest,
-    MAX_ACK_IDS, MAX_REASON_BYTES, MAX_RECEIVE, NackRequest, PULL, PullRequest, QUEUE_EXTEND,
-    QUEUE_NACK, QUEUE_PULL, RECEIVE, SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK, SUBSCRIPTION_RECEIVE,
-    Settled,
+    AckOutcome, AckRequest, AckResult, DEFAULT_RECEIVE, Deliveries, ExtendRequest, MAX_ACK_IDS,
+    MAX_REASON_BYTES, MAX_RECEIVE, NackRequest, PULL, PullRequest, QUEUE_EXTEND, QUEUE_NACK,
+    QUEUE_PULL, RECEIVE, SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK, SUBSCRIPTION_RECEIVE, Settled,
 };
 use axum::Router;
 use axum::extract::State;
@@ -20,6 +19,7 @@ use broker_core::queues::access::check_not_exclusive;
 use chassis::connections::{HttpConsumer, Resource};
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path};
+use chassis::payload::SharedJson;
 use chassis::problem::Problem;
 use chassis::routing::post;
 use messaging::ack::AckId;
@@ -27,6 +27,7 @@ use messaging::dispatch::Release;
 use messaging::ids::Name;
 use runtime::Spawn as _;
 
+use super::outgoing::LeasedMessage;
 use super::params::{QueueParam, SubscriptionParam, TopicParam};
 use super::{outgoing, settings};
 
@@ -61,7 +62,7 @@ pub(super) async fn pull(
     deadline: Option<Deadline>,
     consumer: HttpConsumer,
     request: Option<Json<PullRequest>>,
-) -> Result<Json<Deliveries>, Problem> {
+) -> Result<SharedJson<Deliveries>, Problem> {
     let _consumption = consumer.poll("http", Resource::subscription(topic.as_str(), name.as_str()));
     Source::Subscription(topic, name).ack_and_receive(&broker, request, deadline).await
 }
@@ -83,7 +84,7 @@ pub(super) async fn receive(
     deadline: Option<Deadline>,
     consumer: HttpConsumer,
     request: Option<Json<PullRequest>>,
-) -> Result<Json<Deliveries>, Problem> {
+) -> Result<SharedJson<Deliveries>, Problem> {
     check_not_exclusive(&broker.node.directory(), &queue)?;
     let _consumption = consumer.poll("http", Resource::new("queue", queue.as_str().as_bytes()));
     Source::Queue(queue).ack_and_receive(&broker, request, deadline).await
@@ -233,7 +234,7 @@ impl Source {
         broker: &Arc<Broker>,
         request: Option<Json<PullRequest>>,
         deadline: Option<Deadline>,
-    ) -> Result<Json<Deliveries>, Problem> {
+    ) -> Result<SharedJson<Deliveries>, Problem> {
         let Json(request) = request.unwrap_or_default();
         let PullRequest { max, wait_seconds, ack_deadline_seconds, ack_ids } = request;
         let options = ReceiveOptions {
@@ -243,7 +244,7 @@ impl Source {
         };
         if ack_ids.is_empty() {
             let messages = self.receive(broker, options).await?;
-            return Ok(Json(Deliveries { messages, settled: None }));
+            return Ok(response(broker, messages, None));
         }
         check_count(&ack_ids)?;
         let no_wait = ReceiveOptions { wait_limit: WaitLimit::default(), ..options };
@@ -260,24 +261,22 @@ impl Source {
         if messages.is_empty() {
             messages = self.receive(broker, options).await.unwrap_or_default();
         }
-        Ok(Json(Deliveries { messages, settled: Some(settled) }))
+        Ok(response(broker, messages, Some(settled)))
     }
 
     async fn receive(
         &self,
         broker: &Broker,
         options: ReceiveOptions,
-    ) -> Result<Vec<Delivery>, MessageError> {
+    ) -> Result<Vec<LeasedMessage>, MessageError> {
         match self {
             Self::Subscription(topic, name) => {
                 let messages = broker.subscriptions.pull(topic, name, options).await?;
-                let skew = broker.node.skew();
-                Ok(messages.into_iter().map(|message| outgoing::delivered(message, skew)).collect())
+                Ok(messages.into_iter().map(LeasedMessage::Pulled).collect())
             }
             Self::Queue(queue) => {
                 let jobs = broker.queues.receive(queue, options).await?;
-                let skew = broker.node.skew();
-                Ok(jobs.into_iter().map(|job| outgoing::job(job, skew)).collect())
+                Ok(jobs.into_iter().map(LeasedMessage::Queued).collect())
             }
         }
     }
@@ -315,16 +314,26 @@ impl Source {
     }
 }
 
+fn response(
+    broker: &Broker,
+    messages: Vec<LeasedMessage>,
+    settled: Option<Settled>,
+) -> SharedJson<Deliveries> {
+    let skew = broker.node.skew();
+    let messages = messages.into_iter().map(|message| message.into_delivery(skew)).collect();
+    SharedJson::new(Deliveries { messages, settled })
+}
+
 /// Messages that were leased while the request's acks are written. Dropping the guard, because the
 /// client disconnected or the acks failed, releases them. If the release fails, the leases expire.
 struct ReleaseGuard<'a> {
     broker: &'a Arc<Broker>,
     source: &'a Source,
-    messages: Vec<Delivery>,
+    messages: Vec<LeasedMessage>,
 }
 
 impl ReleaseGuard<'_> {
-    fn deliver(mut self) -> Vec<Delivery> {
+    fn deliver(mut self) -> Vec<LeasedMessage> {
         std::mem::take(&mut self.messages)
     }
 }
@@ -336,7 +345,8 @@ impl Drop for ReleaseGuard<'_> {
         }
         let broker = self.broker.clone();
         let source = self.source.clone();
-        let ids: Vec<String> = self.messages.drain(..).map(|message| message.ack_id).collect();
+        let ids: Vec<String> =
+            self.messages.drain(..).map(|message| message.ack_id().text()).collect();
         self.broker.node.tasks.spawn_for_request("release_undelivered", async move {
             let release = SettleAction::Nack(Release::Free { delay_ms: 0 });
             let _ = source.settle(&broker, ids, release).await;

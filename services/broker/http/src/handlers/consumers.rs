@@ -135,7 +135,7 @@ fn encode(event: Event, skew: Skew) -> Vec<sse::Event> {
         Event::Deliveries { deliveries, .. } => {
             let messages = deliveries.into_iter().map(|delivery| outgoing::job(delivery.job, skew));
             let events = messages.map(|message| {
-                sse::Event::json(&message).expect("a message is valid JSON").named("message")
+                sse::Event::shared_json("message", &message).expect("a message is valid JSON")
             });
             return events.collect();
         }

@@ -21,6 +21,7 @@ use chassis::connections::{HttpConsumer, Resource};
 use chassis::deadline::Deadline;
 use chassis::extract::{HeadersAndBody, Json, Path, Query};
 use chassis::paging::{self, Paged};
+use chassis::payload::SharedJson;
 use chassis::problem::Problem;
 use chassis::routing::get;
 use chassis::sse::{self, Chunk};
@@ -255,7 +256,7 @@ async fn read(
         Accept::Lines => lines(&messages, &next),
         _ => {
             let cursor = reader.has_more.then(|| paging::encode(next.as_bytes()));
-            Ok(Json(Paged::new(Messages { messages, next }, cursor)).into_response())
+            Ok(SharedJson::new(Paged::new(Messages { messages, next }, cursor)).into_response())
         }
     }
 }

@@ -8,9 +8,32 @@ use broker_core::queues::peek::StoredMessage;
 use broker_core::queues::receive::Job;
 use broker_core::subscriptions::pull::PulledMessage;
 use chassis::clock_file::Skew;
+use messaging::ack::AckId;
+
+/// A message of a pull or a receive. It shares its body until it is converted.
+pub(super) enum LeasedMessage {
+    Pulled(PulledMessage),
+    Queued(Job),
+}
+
+impl LeasedMessage {
+    pub(super) const fn ack_id(&self) -> AckId {
+        match self {
+            Self::Pulled(message) => message.ack_id,
+            Self::Queued(message) => message.ack_id,
+        }
+    }
+
+    pub(super) fn into_delivery(self, skew: Skew) -> Delivery {
+        match self {
+            Self::Pulled(message) => delivered(message, skew),
+            Self::Queued(message) => job(message, skew),
+        }
+    }
+}
 
 /// Converts a message that was pulled from a subscription.
-pub(super) fn delivered(delivered: PulledMessage, skew: Skew) -> Delivery {
+fn delivered(delivered: PulledMessage, skew: Skew) -> Delivery {
     let PulledMessage { ack_id, partition, taken, at_ms, record } = delivered;
     let parts = Parts::new(record, skew);
     Delivery {

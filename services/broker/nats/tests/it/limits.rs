@@ -34,6 +34,25 @@ async fn slow_consumer_is_closed_and_counted_while_others_lose_nothing() {
     assert!(!stuck.closed().await.contains("-ERR"), "a client must be able to reconnect");
 }
 
+/// A copy for each subscriber would exceed the default memory budget.
+#[tokio::test]
+async fn large_message_reaches_300_subscribers() {
+    let broker = Broker::start().await;
+    let mut subscribers = Vec::new();
+    for _ in 0..300 {
+        let mut subscriber = broker.connect().await;
+        subscriber.execute("SUB a 1\r\n").await;
+        subscribers.push(subscriber);
+    }
+    let payload = "y".repeat(1_000_000);
+    broker.connect().await.execute(publish("a", &payload)).await;
+    assert!(broker.metric(BUFFERED).await < 3e6);
+    let expected = format!("MSG a 1 1000000\r\n{payload}\r\n");
+    for mut subscriber in subscribers {
+        assert!(subscriber.received().await == expected);
+    }
+}
+
 #[tokio::test]
 async fn subscription_beyond_limit_is_rejected_and_keeps_connection() {
     let settings = json!({ "nats": { "max_subscriptions": 2 } });

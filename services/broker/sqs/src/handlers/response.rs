@@ -3,7 +3,10 @@
 use api::problem::ProblemDetails;
 use axum::Extension;
 use axum::response::{IntoResponse as _, Response};
+use chassis::payload::{SharedJson, is_large};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use serde::ser::{Error as _, Serialize, Serializer};
+use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 
 use crate::protocol::{Code, Fault};
@@ -24,7 +27,25 @@ pub(super) fn failed_entries(result: &Value) -> impl Iterator<Item = &str> {
 }
 
 pub(super) fn success(value: &Value) -> Response {
-    (common_headers(), value.to_string()).into_response()
+    (common_headers(), SharedJson::new(WholeStrings(value))).into_response()
+}
+
+/// Writes each large string at once, with its escapes, so that the responses with the same body share it.
+struct WholeStrings<'a>(&'a Value);
+
+impl Serialize for WholeStrings<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::String(text) if is_large(text.len()) => {
+                to_raw_value(text).map_err(S::Error::custom)?.serialize(serializer)
+            }
+            Value::Array(items) => serializer.collect_seq(items.iter().map(Self)),
+            Value::Object(members) => {
+                serializer.collect_map(members.iter().map(|(name, value)| (name, Self(value))))
+            }
+            other => other.serialize(serializer),
+        }
+    }
 }
 
 /// Encodes an error. botocore takes its code from the header and its class from `__type`.

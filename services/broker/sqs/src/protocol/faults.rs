@@ -128,6 +128,7 @@ impl From<MessageError> for Fault {
             MessageError::NoRedriveTask { .. } => Self::new(Code::ResourceNotFoundException, error),
             MessageError::QueueFull { .. }
             | MessageError::StorageLimit { .. }
+            | MessageError::MemoryLimit { .. }
             | MessageError::TooManyWaiting { .. } => Self::new(Code::RequestThrottled, error),
         }
     }

@@ -9,8 +9,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use broker_core::Broker;
 use broker_core::node::Node;
 use broker_core::streams::{LiveReader, StreamView, WaitOutcome};
-use bytes::Bytes;
-use chassis::sse::{self, Chunk};
+use chassis::payload::Parts;
+use chassis::sse::{self, Event};
 use futures_util::stream;
 use http::HeaderValue;
 use http::header::CACHE_CONTROL;
@@ -55,7 +55,7 @@ pub(super) async fn events(
     let events = stream::unfold(Some(session), |session| async {
         let mut session = session?;
         let (text, is_last) = session.next().await?;
-        Some((Chunk::Written(text), (!is_last).then_some(session)))
+        Some((Event::from_parts(text), (!is_last).then_some(session)))
     });
     let mut response = sse::response(events, &broker.node.progress.serving());
     let headers = response.headers_mut();
@@ -68,7 +68,7 @@ pub(super) async fn events(
 
 impl SseSession {
     /// Returns the next events and whether they are the last. `None` closes the connection.
-    async fn next(&mut self) -> Option<(Bytes, bool)> {
+    async fn next(&mut self) -> Option<(Parts, bool)> {
         if self.is_new {
             self.is_new = false;
         } else {
@@ -92,7 +92,7 @@ impl SseSession {
 }
 
 /// Encodes a data event, if there is data, and a control event.
-fn encode_events(view: &StreamView, cursor: u64) -> Bytes {
+fn encode_events(view: &StreamView, cursor: u64) -> Parts {
     let mut text = String::new();
     if !view.appends.is_empty() {
         let body = body(view);
@@ -102,6 +102,10 @@ fn encode_events(view: &StreamView, cursor: u64) -> Bytes {
             event(&mut text, "data", &BASE64.encode(body));
         }
     }
+    // The readers of a range share its data event.
+    let mut parts = Parts::default();
+    parts.put(text.as_bytes());
+    text.clear();
     let mut control = Map::new();
     control.insert("streamNextOffset".to_owned(), Value::from(view.next.to_string()));
     if view.is_end() {
@@ -113,7 +117,8 @@ fn encode_events(view: &StreamView, cursor: u64) -> Bytes {
         control.insert("upToDate".to_owned(), Value::from(true));
     }
     event(&mut text, "control", &Value::Object(control).to_string());
-    text.into()
+    parts.put(text.as_bytes());
+    parts
 }
 
 /// Appends one SSE event. Clients strip one space after the colon, so a leading space is doubled.

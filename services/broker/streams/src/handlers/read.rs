@@ -10,6 +10,7 @@ use broker_core::streams::{Start, StreamView, WaitOutcome};
 use chassis::connections::{HttpConsumer, Resource};
 use chassis::deadline::Deadline;
 use chassis::extract::{Path, Query};
+use chassis::payload::{self, Parts};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use messaging::stream::StreamPath;
@@ -135,7 +136,8 @@ fn page(
             return (StatusCode::NOT_MODIFIED, response_headers).into_response();
         }
     }
-    (response_headers, body(view)).into_response()
+    let body = Parts::from_iter([payload::share(body(view).into())]);
+    (response_headers, body).into_response()
 }
 
 /// Returns the body for a range of a stream.

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bytes::Bytes;
+use chassis::payload::Parts;
 use messaging::frame::Envelope;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::value::{RawValue, to_raw_value};
@@ -85,7 +85,7 @@ impl<'a> Event<'a> {
     }
 
     /// The JSON document of the structured mode.
-    pub(crate) fn document(&self, body: &[u8]) -> Bytes {
+    pub(crate) fn document(&self, body: &[u8]) -> Parts {
         let text = |text: &str| to_raw_value(text).expect("encoding a string as JSON cannot fail");
         let envelope = self.envelope;
         let content_type = &self.envelope.content_type;
@@ -109,7 +109,10 @@ impl<'a> Event<'a> {
                 None => document.insert(DATA_BASE64, text(&BASE64.encode(body))),
             };
         }
-        serde_json::to_vec(&document).expect("encoding a map of JSON values cannot fail").into()
+        let mut parts = Parts::default();
+        serde_json::to_writer(&mut parts, &document)
+            .expect("encoding a map of JSON values cannot fail");
+        parts
     }
 }
 
@@ -188,7 +191,7 @@ mod tests {
         let envelope = envelope("text/plain", &[("kind", "x"), ("not-a-name", "y")]);
         let event = Event::of(&envelope, "t", "msg_7_1", 0);
         let document: serde_json::Value =
-            serde_json::from_slice(&event.document(b"hello")).unwrap();
+            serde_json::from_slice(&event.document(b"hello").into_contiguous()).unwrap();
         let expected = serde_json::json!({
             "specversion": "1.0", "id": "msg_7_1", "source": "/v1/topics/t",
             "type": "quartet.message", "time": "1970-01-01T00:00:00.000Z", "kind": "x",
@@ -211,7 +214,8 @@ mod tests {
             ("application/json", "\"\\ud800\"", r#""data_base64":"Ilx1ZDgwMCI=""#),
         ] {
             let envelope = envelope(content_type, &[]);
-            let document = Event::of(&envelope, "t", "msg_7_1", 0).document(body.as_bytes());
+            let document =
+                Event::of(&envelope, "t", "msg_7_1", 0).document(body.as_bytes()).into_contiguous();
             let document = std::str::from_utf8(&document).unwrap();
             assert!(document.contains(member), "{document}");
         }
@@ -232,7 +236,8 @@ mod tests {
         ];
         let envelope = envelope("text/plain", &attributes);
         let event = Event::of(&envelope, "t", "msg_7_1", 0);
-        let document: serde_json::Value = serde_json::from_slice(&event.document(b"")).unwrap();
+        let document: serde_json::Value =
+            serde_json::from_slice(&event.document(b"").into_contiguous()).unwrap();
         let expected = serde_json::json!({
             "specversion": "1.0", "id": "msg_7_1", "source": "/v1/topics/t", "type": "x",
             "eventtype": "created", "partitionkey": "k", "datacontenttype": "text/plain",
@@ -251,10 +256,10 @@ mod tests {
         assert_eq!(headers["ce-id"], "1");
         assert_eq!(headers["ce-type"], "%C3%A9");
         assert!(!headers.contains_key("ce-time"));
-        let text = |body: &[u8]| event.document(body);
-        let exact = String::from_utf8(text(b"{\"a\": 1.0}").to_vec()).unwrap();
+        let text = |body: &[u8]| event.document(body).into_contiguous();
+        let exact = String::from_utf8(text(b"{\"a\": 1.0}")).unwrap();
         assert!(exact.contains(r#""data":{"a": 1.0}"#), "{exact}");
-        let broken = String::from_utf8(text(b"{").to_vec()).unwrap();
+        let broken = String::from_utf8(text(b"{")).unwrap();
         assert!(broken.contains(r#""data_base64":"ew==""#), "{broken}");
     }
 }

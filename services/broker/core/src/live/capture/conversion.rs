@@ -72,6 +72,7 @@ pub(super) fn convert(
         record: Record { envelope, body: Bytes::copy_from_slice(payload) },
         dedup_id: dedup_id.map(str::to_owned),
         bytes: overhead_bytes + text_bytes + payload.len(),
+        copies: 1,
     })
 }
 

@@ -107,7 +107,8 @@ impl CaptureWriter {
                 Arc::new(Acknowledgement::new(client.hub.clone(), message.reply, target.clone()))
             });
         let converted = check_expected(&matches, expected)
-            .and_then(|()| convert(&subject, message.headers, message.payload));
+            .and_then(|()| convert(&subject, message.headers, message.payload))
+            .map(|converted| DirectMessage { copies: matches.len(), ..converted });
 
         let joins_trace = self.captures.node.tracer.joins_messages();
         let publish = if joins_trace { spans::publish_hop(message) } else { None };
@@ -151,7 +152,8 @@ impl CaptureWriter {
 
     fn store(&mut self, destination: DirectTarget, copy: DirectMessage, reporter: CopyReporter) {
         let group = destination.group;
-        let Some(reservation) = self.captures.backlog.reserve(group, copy.bytes) else {
+        let shared = (copy.copies > 1).then(|| copy.record.body.clone());
+        let Some(reservation) = self.captures.backlog.reserve(group, copy.bytes, shared) else {
             return reporter.report(Err(&Failure::overloaded()));
         };
         if reservation.is_congested && !self.congested.contains(&group) {

@@ -212,6 +212,10 @@ impl Outbox {
         self.send(&Control::Heartbeat);
     }
 
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.state.lock().backlog_bytes()
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.state.lock().is_closed
     }

@@ -115,12 +115,14 @@ impl<'a> Session<'a> {
     }
 
     async fn send_heartbeats(&self) -> CloseReason {
+        let mut memory = self.links.hub.backlog_share();
         loop {
             sleep(TICK).await;
             if self.idle_ticks.fetch_add(1, Ordering::Relaxed) >= MAX_IDLE_TICKS {
                 return CloseReason::IdleTimeout;
             }
             self.outbox.tick();
+            memory.set(self.outbox.backlog_bytes() as u64);
             let drops = self.entry.take_new_drops();
             self.links.hub.report_link_drops(self.name, drops, "the link to it is full");
             if self.outbox.is_closed() {

@@ -1,6 +1,8 @@
 //! Reads of a partition that are limited in bytes and charged to the memory budget.
 
-use chassis::budget::Charge;
+use bytes::Bytes;
+use chassis::budget::{self, Charge};
+use chassis::payload::is_large;
 use messaging::frame::Record;
 use messaging::partition::RetainedRecord;
 use raft_node::Group;
@@ -8,10 +10,13 @@ use raft_node::Group;
 use super::messages::{Collecting, MessageCollector};
 use super::{Locations, PartitionMessage, RedrivenMessages, Selection, Selector, read_published};
 use crate::error::LogError;
+use crate::memory::CopyPermit;
 use crate::storage::state_machine::PartitionMachine;
 
 /// Maximum size of the messages in one response. A single larger message is still returned.
 pub(crate) const MAX_RESPONSE_BYTES: u64 = 8 << 20;
+/// The size from which the reads of a partition or of streams take turns.
+pub(crate) const PACED_READ_BYTES: u64 = 128 << 10;
 
 /// A prefix of the selected messages, oldest first.
 #[derive(Debug)]
@@ -49,15 +54,11 @@ impl Batch {
 
     /// Keeps the messages that fit into one response, and reserves memory for them.
     pub(crate) fn reserve(mut self) -> Result<Self, LogError> {
-        let count = reserve_fitting(&self.messages, size)?;
+        let count = reserve_records(&self.messages, |message| &message.record)?;
         self.is_truncated |= count < self.messages.len();
         self.messages.truncate(count);
         Ok(self)
     }
-}
-
-fn size(message: &PartitionMessage) -> u64 {
-    record_bytes(&message.record)
 }
 
 /// Reserves memory for the longest prefix of `messages` that fits into one response, and returns its
@@ -69,16 +70,52 @@ pub(crate) fn reserve_fitting<T>(
     messages: &[T],
     size: impl Fn(&T) -> u64,
 ) -> Result<usize, LogError> {
-    let bytes = |count| messages.iter().take(count).map(&size).sum::<u64>();
+    reserve_prefix(messages, size, |_| None)
+}
+
+/// Like [`reserve_fitting`], for messages that are in memory. A shared body is charged once.
+pub(super) fn reserve_records<T>(
+    messages: &[T],
+    record: fn(&T) -> &Record,
+) -> Result<usize, LogError> {
+    let shared_body = |message: &T| {
+        let body = &record(message).body;
+        is_large(body.len()).then(|| body.clone())
+    };
+    reserve_prefix(messages, |message| record_bytes(record(message)), shared_body)
+}
+
+fn reserve_prefix<T>(
+    messages: &[T],
+    size: impl Fn(&T) -> u64,
+    shared_body: impl Fn(&T) -> Option<Bytes>,
+) -> Result<usize, LogError> {
     let mut count = count_fitting(messages.iter().map(&size)).min(messages.len());
-    while count > 1 {
-        if chassis::budget::try_reserve(bytes(count)) {
+    loop {
+        let bytes = messages[..count].iter().map(&size).sum();
+        let bodies: Vec<_> = messages[..count].iter().filter_map(&shared_body).collect();
+        if budget::try_reserve_shared(bytes, &bodies) {
             return Ok(count);
+        }
+        if count <= 1 {
+            // This last attempt counts the rejection.
+            return budget::reserve(bytes).map(|()| count).map_err(|_| LogError::Overloaded);
         }
         count /= 2;
     }
-    chassis::budget::reserve(bytes(count)).map_err(|_| LogError::Overloaded)?;
-    Ok(count)
+}
+
+/// Waits for the turn of a large read. A message wakes all its readers together, and each is charged for a
+/// copy until it has found the shared entry.
+pub(crate) async fn admit_read(
+    group: &Group<PartitionMachine>,
+    bytes: u64,
+) -> Result<Option<CopyPermit>, LogError> {
+    if bytes < PACED_READ_BYTES {
+        return Ok(None);
+    }
+    let window = group.local(|machine| machine.read_window.clone()).await?;
+    Ok(Some(window.admit(bytes).await))
 }
 
 /// Like [`read_published`], but stops after about [`MAX_RESPONSE_BYTES`] are in memory.
@@ -93,6 +130,8 @@ pub(crate) async fn read_batch(
             return read_single(group, records, select, &mut Charge::current()).await;
         }
     };
+    let largest = spans.iter().map(|span| span.bytes).max();
+    let _permit = admit_read(group, largest.unwrap_or(0)).await?;
     let mut collector = MessageCollector::new(select, MAX_RESPONSE_BYTES);
     let mut state = Collecting::More;
     for span in spans {
@@ -121,6 +160,7 @@ async fn read_single(
     let is_truncated = count < selected.len();
     let unread = selected.split_off(count.min(selected.len()));
     let bytes = selected.iter().map(|(_, record)| record.size.total()).sum();
+    let _permit = admit_read(group, bytes).await?;
     charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
     let messages =
         read_published(group, &Locations::Single(selected), &mut |_| Selection::Take).await?;

@@ -202,6 +202,7 @@ impl<'a> ChunkReader<'a> {
             return Ok(None);
         }
         let Entry { index, payload, .. } = entry;
+        let payload = chassis::payload::share(payload);
         let visible = open.visible.clone();
         Ok(Some(EntryChunks { index, payload, chunks, visible, replica: open.replica }))
     }

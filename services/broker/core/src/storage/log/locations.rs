@@ -220,9 +220,9 @@ fn decode(
 /// Copies a small body out of a large log entry, so that it does not keep the entry in memory.
 pub(super) fn detach_body(record: Record, entry: &Bytes) -> Record {
     if entry.len() <= 2 * record.body.len() + 1_024 {
-        return record;
+        return Record { body: chassis::payload::share(record.body), ..record };
     }
-    Record { body: Bytes::copy_from_slice(&record.body), ..record }
+    Record { body: chassis::payload::copy(&record.body), ..record }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use chassis::budget::Charge;
+use chassis::payload;
 use kafka::compression::Codec;
 use kafka::stored_batch::{ExpandedBatch, StoredBatch};
 use messaging::frame::{self, Record};
@@ -191,7 +192,7 @@ impl<'a> MessageCollector<'a> {
                 let records = batch.records().map(|record| {
                     let record = record.map_err(unreadable)?;
                     let decode = move || {
-                        let body = Bytes::copy_from_slice(record.value.unwrap_or_default());
+                        let body = payload::copy(record.value.unwrap_or_default());
                         Some(Record { envelope: envelope(&record.to_record()), body })
                     };
                     Ok((record.offset_delta, decode))
@@ -203,7 +204,7 @@ impl<'a> MessageCollector<'a> {
                 let records = packed::records(plain).map(|record| {
                     let decode = move || {
                         let Record { envelope, body } = record.decode(plain)?;
-                        Some(Record { envelope, body: Bytes::copy_from_slice(&body) })
+                        Some(Record { envelope, body: payload::copy(&body) })
                     };
                     Ok((record.offset_delta, decode))
                 });

@@ -22,10 +22,11 @@ use chunks::ChunkReader;
 use messages::{Collecting, MessageCollector};
 
 pub(crate) use batch::{
-    MAX_RESPONSE_BYTES, count_fitting, read_batch, record_bytes, reserve_fitting,
+    MAX_RESPONSE_BYTES, PACED_READ_BYTES, admit_read, count_fitting, read_batch, record_bytes,
+    reserve_fitting,
 };
 pub(crate) use locations::{Locations, Page, published_at, read_published, read_scattered};
-pub(crate) use queued::read_queued;
+pub(crate) use queued::{read_for_response, read_queued};
 pub(crate) use redriven::RedrivenMessages;
 
 /// A message of a partition.
@@ -34,6 +35,7 @@ pub(crate) struct PartitionMessage {
     pub offset: u64,
     /// The publish time.
     pub at_ms: Millis,
+    #[serde(deserialize_with = "crate::memory::shared::record")]
     pub record: Record,
 }
 

@@ -1,12 +1,14 @@
 //! Reads the messages of a queue.
 
+use chassis::payload;
 use consensus::Index;
 use messaging::frame::{self, Record};
 use messaging::ids::MessageId;
 use messaging::queue::QueuedMessage;
 use raft_node::{Entry, Group};
 
-use super::{MAX_RESPONSE_BYTES, locations};
+use super::batch::reserve_records;
+use super::{MAX_RESPONSE_BYTES, count_fitting, locations, reserve_fitting};
 use crate::error::LogError;
 use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::QueueMachine;
@@ -16,9 +18,48 @@ const READ_BYTES: usize = 1 << 20;
 /// Estimated overhead of an entry beyond its records, used only to size reads.
 const ENTRY_BYTES: usize = 256;
 
-/// Reads messages of a queue, in the given order. It follows those that were relocated after their
-/// lookup, if compaction has already deleted their old entries.
+/// Reads messages of a queue, in the given order. Their large bodies are [shared](payload).
 pub(crate) async fn read_queued(
+    group: &Group<QueueMachine>,
+    messages: &[(MessageId, &QueuedMessage)],
+    cache: &EntryCache,
+) -> Result<Vec<Record>, LogError> {
+    let bytes = paced_bytes(messages);
+    let _permit = if bytes > 0 { Some(cache.read_window.admit(bytes).await) } else { None };
+    let mut records = read_current(group, messages, cache).await?;
+    for record in records.iter_mut().filter(|record| payload::is_large(record.body.len())) {
+        record.body = payload::copy(&record.body);
+    }
+    Ok(records)
+}
+
+/// Reads the first messages that fit into one response, and reserves memory for them.
+pub(crate) async fn read_for_response(
+    group: &Group<QueueMachine>,
+    messages: &[(MessageId, &QueuedMessage)],
+    cache: &EntryCache,
+) -> Result<Vec<Record>, LogError> {
+    let size = |(_, stored): &(MessageId, &QueuedMessage)| stored.size.total();
+    let messages = &messages[..count_fitting(messages.iter().map(size)).min(messages.len())];
+    if paced_bytes(messages) == 0 {
+        return read_queued(group, &messages[..reserve_fitting(messages, size)?], cache).await;
+    }
+    // Only the read shows whether another response has already reserved a body.
+    let mut records = read_queued(group, messages, cache).await?;
+    records.truncate(reserve_records(&records, |record| record)?);
+    Ok(records)
+}
+
+/// Returns the size of the messages if one of them has a large body, and otherwise 0.
+fn paced_bytes(messages: &[(MessageId, &QueuedMessage)]) -> u64 {
+    let sizes = || messages.iter().map(|(_, stored)| stored.size);
+    let has_large_body = sizes().any(|size| payload::is_large(size.body as usize));
+    if has_large_body { sizes().map(|size| size.total()).sum() } else { 0 }
+}
+
+/// Follows the messages that were relocated after their lookup, if compaction has already deleted their
+/// old entries.
+async fn read_current(
     group: &Group<QueueMachine>,
     messages: &[(MessageId, &QueuedMessage)],
     cache: &EntryCache,

@@ -22,8 +22,8 @@ use crate::directory::{GroupVersion, PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError};
 use crate::route::served_by::ServedBy;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
-use crate::storage::log::MAX_RESPONSE_BYTES;
 use crate::storage::log::chunks::ChunkReader;
+use crate::storage::log::{MAX_RESPONSE_BYTES, admit_read};
 use crate::storage::partition_waiters::Audience;
 use crate::storage::state_machine::PartitionMachine;
 use response::ResponseWriter;
@@ -96,6 +96,7 @@ pub struct AbortedTransaction {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct FetchedRecords {
     /// The bytes of the batches. A part can end within a batch.
+    #[serde(deserialize_with = "crate::memory::shared::payloads")]
     pub parts: Vec<Bytes>,
     pub record_count: u64,
     /// A batch is compressed with Zstandard, which older consumers do not know.
@@ -280,6 +281,7 @@ impl FetchBatches {
         plan: Plan,
         fetched: &mut Fetched,
     ) -> Result<(), LogError> {
+        let _permit = admit_read(&ctx.group, plan.stored_bytes).await?;
         let mut charge = Charge::current();
         charge.wait_for(plan.stored_bytes).await.map_err(|_| LogError::Overloaded)?;
         let offsets = self.from..plan.until;

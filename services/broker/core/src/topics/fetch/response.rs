@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use chassis::clock_file::Skew;
+use chassis::payload;
 use kafka::batch::BatchWriter;
 use kafka::compression::Codec;
 use kafka::stored_batch::{PREFIX_BYTES, StoredBatch, compress_written};
@@ -185,7 +186,7 @@ impl ResponseWriter {
         let written = std::mem::take(&mut self.messages).finish();
         let compression = self.read.compression;
         for batch in compress_written(written, compression).map_err(unreadable)? {
-            self.append_shared(batch);
+            self.append_shared(payload::share(batch));
         }
         self.records.has_zstd |= compression.codec == Codec::Zstd;
         Ok(())
@@ -207,7 +208,7 @@ impl ResponseWriter {
 
     fn finish_buffer(&mut self) {
         if !self.buffer.is_empty() {
-            self.records.parts.push(std::mem::take(&mut self.buffer).into());
+            self.records.parts.push(payload::share(std::mem::take(&mut self.buffer).into()));
         }
     }
 }

@@ -109,7 +109,7 @@ impl EventSource {
                 },
             }
         };
-        Some(Event::json(&LiveMessage::from(message)).expect("a message is valid JSON"))
+        Some(Event::json(&LiveMessage::from(message)).expect("a message is valid JSON").shared())
     }
 
     /// Stops new messages, and waits for those that other brokers have already sent.

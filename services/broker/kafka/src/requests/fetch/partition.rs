@@ -65,8 +65,11 @@ impl Cursor {
         }
         let bytes = fetched.records.bytes();
         if bytes > 0 {
-            let reserved = chassis::budget::reserve(bytes as u64);
-            reserved.map_err(|_| errors::of_read(LogError::Overloaded))?;
+            if !chassis::budget::try_reserve_shared(bytes as u64, &fetched.records.parts) {
+                // This last attempt counts the rejection.
+                let reserved = chassis::budget::reserve(bytes as u64);
+                reserved.map_err(|_| errors::of_read(LogError::Overloaded))?;
+            }
             self.records.append(fetched.records);
         }
         self.next_offset = next_offset;

@@ -1,0 +1,168 @@
+//! Limits the private copies of payloads that exist at a time: log entries, disk reads and peer replies.
+//!
+//! A semaphore would let a few destinations without a quorum stop all others. If no copy completes for
+//! [`STALL_TIMEOUT`], the window therefore stops counting those in flight. Their own timeouts end them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mutex::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+/// The size of the copies in flight from which further ones wait. It equals one WAL batch.
+const WINDOW_BYTES: u64 = 4 << 20;
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Admits copies in FIFO order. Clones share the window.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CopyWindow(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The size of the permits of the current generation.
+    bytes: u64,
+    /// Each stall starts a new generation.
+    generation: u64,
+    waiters: VecDeque<Waiter>,
+    /// The last time at which a permit has ended while others waited, or a generation has started.
+    changed_at: Option<Instant>,
+    /// The last time at which a copy has succeeded that had to wait.
+    advanced_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    bytes: u64,
+    admitted: oneshot::Sender<CopyPermit>,
+}
+
+/// The permission to hold one copy.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct CopyPermit {
+    window: CopyWindow,
+    generation: u64,
+    bytes: u64,
+    has_waited: bool,
+}
+
+impl CopyWindow {
+    /// Waits until a copy of `bytes` may be made. It is cancel-safe.
+    pub(crate) async fn admit(&self, bytes: u64) -> CopyPermit {
+        let admitted = {
+            let mut state = self.0.lock();
+            if state.bytes < WINDOW_BYTES && state.waiters.is_empty() {
+                return self.issue(&mut state, bytes);
+            }
+            let (sender, admitted) = oneshot::channel();
+            state.waiters.push_back(Waiter { bytes, admitted: sender });
+            admitted
+        };
+        // Boxed, to keep the future of the caller small.
+        Box::pin(self.wait(admitted)).await
+    }
+
+    /// Returns the time since the last [success](CopyPermit::succeed) of a copy that had to wait.
+    pub(crate) fn since_advance(&self) -> Option<Duration> {
+        self.0.lock().advanced_at.map(|at| at.elapsed())
+    }
+
+    async fn wait(&self, mut admitted: oneshot::Receiver<CopyPermit>) -> CopyPermit {
+        loop {
+            if let Ok(permit) = timeout(STALL_TIMEOUT, &mut admitted).await {
+                let mut permit = permit.expect("the window keeps a waiter until it is admitted");
+                permit.has_waited = true;
+                return permit;
+            }
+            self.forget_stalled();
+            self.admit_waiters();
+        }
+    }
+
+    fn forget_stalled(&self) {
+        let mut state = self.0.lock();
+        if state.changed_at.is_none_or(|at| at.elapsed() >= STALL_TIMEOUT) {
+            state.generation += 1;
+            state.bytes = 0;
+            state.changed_at = Some(Instant::now());
+        }
+    }
+
+    fn issue(&self, state: &mut State, bytes: u64) -> CopyPermit {
+        state.bytes += bytes;
+        CopyPermit { window: self.clone(), generation: state.generation, bytes, has_waited: false }
+    }
+
+    fn admit_waiters(&self) {
+        loop {
+            let mut state = self.0.lock();
+            let has_capacity = state.bytes < WINDOW_BYTES;
+            let Some(waiter) = state.waiters.pop_front_if(|_| has_capacity) else { return };
+            if !waiter.admitted.is_closed() {
+                let permit = self.issue(&mut state, waiter.bytes);
+                // If the waiter has just left, dropping its permit takes the lock.
+                drop(state);
+                drop(waiter.admitted.send(permit));
+            }
+        }
+    }
+}
+
+impl CopyPermit {
+    /// Ends the permit, and records that the waiting copies are advancing.
+    pub(crate) fn succeed(self) {
+        if self.has_waited {
+            self.window.0.lock().advanced_at = Some(Instant::now());
+        }
+    }
+}
+
+impl Drop for CopyPermit {
+    fn drop(&mut self) {
+        let mut state = self.window.0.lock();
+        if state.generation == self.generation {
+            state.bytes -= self.bytes;
+        }
+        if !state.waiters.is_empty() {
+            state.changed_at = Some(Instant::now());
+            drop(state);
+            self.window.admit_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn advancing_copies_never_exceed_window() {
+        let window = CopyWindow::default();
+        let start = Instant::now();
+        let copy = async |_| {
+            let _permit = window.admit(WINDOW_BYTES / 4).await;
+            sleep(STALL_TIMEOUT / 2).await;
+        };
+        futures_util::future::join_all((0..40).map(copy)).await;
+        assert_eq!(start.elapsed(), STALL_TIMEOUT * 5);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_copy_and_cancelled_waiter_do_not_block_others() {
+        let window = CopyWindow::default();
+        let start = Instant::now();
+        let stalled = window.admit(WINDOW_BYTES).await;
+        assert!(window.admit(WINDOW_BYTES).now_or_never().is_none());
+        let next = window.admit(WINDOW_BYTES).await;
+        assert_eq!(start.elapsed(), STALL_TIMEOUT);
+        drop(stalled);
+        assert!(window.admit(1).now_or_never().is_none());
+        drop(next);
+        assert!(window.admit(1).now_or_never().is_some());
+    }
+}
