@@ -1,4 +1,4 @@
-//! The signals of a graceful shutdown that a proxy observes.
+//! The signals of a graceful shutdown.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,6 +16,15 @@ pub struct DrainPeriod {
     pub(crate) has_started: Arc<AtomicBool>,
     pub(crate) expired: CancellationToken,
     pub(crate) connections: TaskTracker,
+    pub(crate) before: Hooks,
+    pub(crate) after: Hooks,
+}
+
+/// The tasks of a service that run at one step of a graceful shutdown.
+#[derive(Debug, Default)]
+pub(crate) struct Hooks {
+    pub(crate) started: CancellationToken,
+    pub(crate) unfinished: TaskTracker,
 }
 
 impl DrainPeriod {

@@ -5,6 +5,7 @@ mod credentials;
 mod file_reload;
 mod node_tasks;
 pub(crate) mod registration;
+mod shutdown_hooks;
 mod sockets;
 
 use std::any::Any;
@@ -127,8 +128,9 @@ where
 
     let mut peer_socket = Some(sockets.peer);
     let serve_peers = |router, sockets: Result<Vec<Socket>, StartError>| {
-        let builder = AppBuilder::new(&context, &shutdown, None, layer.clone()).for_peers();
-        builder.listen_for_peers(&context, sockets?, router, peer_tls.as_ref(), &shutdown);
+        let shutdown = &tasks.peer_listener;
+        let builder = AppBuilder::new(&context, shutdown, None, layer.clone()).for_peers();
+        builder.listen_for_peers(&context, sockets?, router, peer_tls.as_ref(), shutdown);
         Ok::<(), StartError>(())
     };
     let starting = start(context.clone());
@@ -230,9 +232,9 @@ impl Server {
     /// Shuts down gracefully, within the drain timeout. Returns the panic of an essential task, which
     /// also ends the drain early.
     ///
-    /// Readiness fails first, so that load balancers stop sending requests. Then the listeners
-    /// close and long polls and SSE streams end. Requests in flight finish, and background tasks
-    /// flush.
+    /// Readiness fails first, so that load balancers stop sending requests. The service hands over
+    /// its leadership. Then the client listeners close, long polls and SSE streams end, and requests in
+    /// flight finish. Finally the peer listener closes, and background tasks flush.
     pub(crate) async fn drain(self) -> Option<String> {
         self.accepting.fail("the node is shutting down");
         let owner = self.tasks.owner.clone();
@@ -258,7 +260,13 @@ async fn drain_connections(context: &Context<ServiceInfo>, tasks: &NodeTasks) {
     let connections = &tasks.listeners.connections;
     context.drain_period().announced.cancel();
     tokio::time::sleep(Duration::from_millis(drain.delay_ms)).await;
+    shutdown_hooks::run(&context.drain_period().before).await;
     tasks.start_draining();
+    let last_hooks = &context.drain_period().after;
+    if last_hooks.unfinished.is_empty() {
+        tasks.drain_peers();
+    }
+    let started = tokio::time::Instant::now();
     let timeout = Duration::from_secs(drain.timeout_seconds);
     if tokio::time::timeout(timeout, connections.wait()).await.is_err() {
         let remaining = connections.len();
@@ -268,4 +276,9 @@ async fn drain_connections(context: &Context<ServiceInfo>, tasks: &NodeTasks) {
             let _ = tokio::time::timeout(ENDING_TIMEOUT, connections.wait()).await;
         }
     }
+    shutdown_hooks::run(last_hooks).await;
+    tasks.drain_peers();
+    let remaining = timeout.saturating_sub(started.elapsed());
+    // A peer retries a transfer that outlasts the drain.
+    let _ = tokio::time::timeout(remaining, tasks.peer_listener.connections.wait()).await;
 }

@@ -17,6 +17,7 @@ use crate::listen::Shutdown;
 pub(super) struct NodeTasks {
     pub(super) owner: Owner,
     pub(super) listeners: Shutdown,
+    pub(super) peer_listener: Shutdown,
     tasks: TaskTracker,
     draining: CancellationToken,
     stop: CancellationToken,
@@ -28,6 +29,7 @@ impl NodeTasks {
         Self {
             owner: Owner::new(context.tasks.clone(), context.stop.clone()),
             listeners: Shutdown::within(context.drain_period()),
+            peer_listener: Shutdown::default(),
             tasks: context.tasks.clone(),
             draining: context.draining.clone(),
             stop: context.stop.clone(),
@@ -35,7 +37,7 @@ impl NodeTasks {
         }
     }
 
-    /// Closes the listeners and ends long polls and SSE streams.
+    /// Closes the client listeners and ends long polls and SSE streams.
     pub(super) fn start_draining(&self) {
         self.listeners.graceful.cancel();
         self.listeners.closing.store(true, Ordering::Relaxed);
@@ -43,18 +45,28 @@ impl NodeTasks {
         self.listeners.connections.close();
     }
 
+    /// Closes the peer listener. Its connections close after their current requests.
+    pub(super) fn drain_peers(&self) {
+        self.peer_listener.graceful.cancel();
+        self.peer_listener.closing.store(true, Ordering::Relaxed);
+        self.peer_listener.connections.close();
+    }
+
     /// Closes all connections and tells the tasks to stop. Then it drops `resources`, and waits for the
     /// tasks. A task may end only with the last handle of a resource.
     pub(super) async fn stop(&self, resources: Box<dyn Send>) {
         let stopping = async {
             self.start_draining();
+            self.drain_peers();
             self.listeners.abort.cancel();
+            self.peer_listener.abort.cancel();
             self.stop.cancel();
             self.tasks.close();
             drop(resources);
             // An accept loop can start one more connection, and a connection can start more tasks.
             self.tasks.wait().await;
             self.listeners.connections.wait().await;
+            self.peer_listener.connections.wait().await;
             self.tasks.wait().await;
         };
         if tokio::time::timeout(self.stop_timeout, self.owner.scope(stopping)).await.is_err() {
