@@ -53,6 +53,7 @@ impl Driver {
         for (to, heartbeat) in output.heartbeats.drain(..) {
             self.frame_for(to).heartbeat = Some(heartbeat);
         }
+        self.finish_late_replies();
         self.disk.submit();
         self.connect();
         self.send_frames();
@@ -69,8 +70,7 @@ impl Driver {
             Effect::Commit { through } => {
                 let term_at = |index| self.multi.group(group)?.term_at(index);
                 self.spans.note_committed(group, through, term_at);
-                let waiters = self.waiters.remove(&group).unwrap_or_default();
-                self.send_to_apply(ApplyInput::Commit { group, through, waiters });
+                self.apply_committed(group, through);
             }
             Effect::ReadReady { reads, index } => self.serve_reads(group, &reads, index),
             Effect::ReadFailed { reads } => self.fail_reads(group, &reads),
@@ -86,7 +86,7 @@ impl Driver {
                 } else {
                     self.spans.note_step_down(group, Some(term));
                 }
-                self.fail_forwards_to_old_leader(group, leader);
+                self.await_former_leader(group, leader);
                 if let Some(leadership) = self.leadership.get(&group) {
                     let before = leadership.send_replace(Leadership { term, leader, is_here });
                     let is_new = leader.is_some() && leader != before.leader;
@@ -171,7 +171,7 @@ impl Driver {
         self.announced_commits.remove(&group);
         self.lag.remove(group);
         self.abort_copies(group);
-        self.fail_forwards_to_old_leader(group, None);
+        self.fail_group_forwards(group);
         self.fail_group_reads(group);
     }
 

@@ -4,6 +4,10 @@
 //! applying that entry to its own state machine. Replies are therefore never serialized, and a
 //! client can read its own write on the same node.
 //!
+//! A leadership transfer can overtake the last replies of the former leader. The follower waits for
+//! them while that node is up, and applies nothing in the group meanwhile, because an entry that is
+//! applied before its reply arrives loses its result.
+//!
 //! **Invariant:** the ID of a forward is unique across restarts of the follower. A stalled leader
 //! can hold a forward for longer than a restart takes. If a new proposal had the same ID, it would
 //! get the result of the earlier command.
@@ -11,22 +15,34 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use consensus::{GroupId, NodeId};
+use consensus::{GroupId, Index, NodeId};
+use tokio::time::{Duration, Instant};
 
 use super::propose::PendingCommand;
 use super::{Driver, Proposal};
-use crate::apply::Waiter;
+use crate::apply::{ApplyInput, Waiter};
 use crate::error::ProposeError;
 use crate::transport::{Forward, ForwardOutcome, ForwardReply};
 
 /// Maximum number of forwarded proposals in flight.
 const IN_FLIGHT_MAX: usize = 16 << 10;
+/// Maximum wait for the replies of a former leader.
+const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Forwards {
     /// The newest ID. It starts at a random value in each incarnation.
     last_id: u64,
     /// The forwards that have no reply yet, by ID.
     in_flight: BTreeMap<u64, PendingForward>,
+    late: BTreeMap<GroupId, LateReplies>,
+}
+
+/// The replies that the former leader of a group has yet to send.
+struct LateReplies {
+    ids: Vec<u64>,
+    deadline: Instant,
+    /// The commit index that waits for them.
+    deferred_commit: Option<Index>,
 }
 
 struct PendingForward {
@@ -37,7 +53,7 @@ struct PendingForward {
 
 impl Forwards {
     pub(super) fn new() -> Self {
-        Self { last_id: rand::random(), in_flight: BTreeMap::new() }
+        Self { last_id: rand::random(), in_flight: BTreeMap::new(), late: BTreeMap::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -138,12 +154,59 @@ impl Driver {
         }
     }
 
-    /// Fails the proposals in flight to a former leader, which may have appended them.
-    pub(super) fn fail_forwards_to_old_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
-        let in_flight = &mut self.forwards.in_flight;
-        let lost = in_flight.extract_if(.., |_, pending| {
+    /// Starts the wait for the proposals in flight to a former leader, which may have appended them.
+    pub(super) fn await_former_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
+        let Forwards { in_flight, late, .. } = &mut self.forwards;
+        let to_former = in_flight.iter().filter(|(_, pending)| {
             pending.proposal.group == group && Some(pending.leader) != leader
         });
+        let ids: Vec<u64> = to_former.map(|(id, _)| *id).collect();
+        if let Some(replies) = late.get_mut(&group) {
+            replies.ids = ids;
+        } else if !ids.is_empty() {
+            let deadline = Instant::now() + LATE_REPLY_TIMEOUT;
+            late.insert(group, LateReplies { ids, deadline, deferred_commit: None });
+        }
+    }
+
+    /// Passes a commit index to the apply task, unless the group waits for late replies.
+    pub(super) fn apply_committed(&mut self, group: GroupId, through: Index) {
+        if let Some(replies) = self.forwards.late.get_mut(&group) {
+            replies.deferred_commit = Some(through);
+            return;
+        }
+        let waiters = self.waiters.remove(&group).unwrap_or_default();
+        self.send_to_apply(ApplyInput::Commit { group, through, waiters });
+    }
+
+    /// Ends the waits for late replies that have arrived, or that are no longer to be expected.
+    pub(super) fn finish_late_replies(&mut self) {
+        let Forwards { in_flight, late, .. } = &mut self.forwards;
+        if late.is_empty() {
+            return;
+        }
+        let now = Instant::now();
+        let is_up = |leader| self.multi.peers().any(|(node, peer)| node == leader && peer.is_up);
+        let is_expected = |id: &u64| in_flight.get(id).is_some_and(|pending| is_up(pending.leader));
+        let finished = late.extract_if(.., |_, replies| {
+            now >= replies.deadline || !replies.ids.iter().any(is_expected)
+        });
+        let finished: Vec<_> = finished.collect();
+        for (group, replies) in finished {
+            for id in replies.ids {
+                self.fail_forward(id, ProposeError::Indeterminate);
+            }
+            if let Some(through) = replies.deferred_commit {
+                self.apply_committed(group, through);
+            }
+        }
+    }
+
+    /// Fails the proposals in flight of a group that has stopped on this node.
+    pub(super) fn fail_group_forwards(&mut self, group: GroupId) {
+        self.forwards.late.remove(&group);
+        let in_flight = &mut self.forwards.in_flight;
+        let lost = in_flight.extract_if(.., |_, pending| pending.proposal.group == group);
         for (_, pending) in lost {
             pending.proposal.fail(ProposeError::Indeterminate);
         }

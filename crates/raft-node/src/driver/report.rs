@@ -8,10 +8,12 @@ use crate::transport::replicas::{NodeReport, ReplicaReport};
 impl Driver {
     pub(super) fn node_report(&self) -> NodeReport {
         let down = self.multi.peers().filter(|(_, peer)| !peer.is_up);
+        let up = self.multi.peers().filter(|(_, peer)| peer.is_up);
         let describe = |(group, raft)| (group, self.replica_report(group, raft));
         NodeReport {
             impairment: None,
             unreachable: down.map(|(node, _)| node).collect(),
+            max_round_trip_ms: up.map(|(_, peer)| peer.round_trip_ms).max(),
             replicas: self.multi.groups().map(describe).collect(),
         }
     }

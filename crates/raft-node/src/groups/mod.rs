@@ -7,6 +7,7 @@ mod archive;
 mod bootstrap;
 mod copies;
 mod group;
+mod handover;
 mod initial_membership;
 mod initialize;
 mod lag;

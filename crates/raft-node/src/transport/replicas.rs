@@ -12,6 +12,9 @@ pub(crate) struct NodeReport {
     pub(crate) impairment: Option<String>,
     /// The peers with which the node does not exchange heartbeats.
     pub(crate) unreachable: BTreeSet<NodeId>,
+    /// The longest heartbeat round trip to a peer that is up.
+    #[serde(skip)]
+    pub(crate) max_round_trip_ms: Option<u64>,
     pub(crate) replicas: BTreeMap<GroupId, ReplicaReport>,
 }
 
