@@ -147,8 +147,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     jobs.spawn("repair", |_| local.groups.clone().repair());
     chassis::scrub::spawn(&context, &jobs, config.scrub, Arc::new(local.groups.clone()));
     start_health_checks(&jobs, coordinator.clone(), config)?;
-    let stepping_down = member.clone().step_down_on_drain(context.draining.clone());
-    context.tasks.spawn_essential("step_down_on_drain", stepping_down);
+    member.hand_over_on_shutdown(&context);
 
     let removed = member.maintain(&context);
     let fenced = local.startup.fenced(&local.groups);

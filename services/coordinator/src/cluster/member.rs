@@ -11,7 +11,6 @@ use raft_node::{
 };
 use runtime::Spawn as _;
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 
 use super::{bootstrap, commit_hint, force_new_cluster};
 use crate::config::{OWNER, Settings};
@@ -19,8 +18,6 @@ use crate::state_machine::clock::StoreClock;
 use crate::state_machine::{GROUP, SharedStore, StoreMachine};
 use crate::store::Command;
 
-/// The longest wait of a draining leader for the leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// With a small quota, the cache of recent log entries shrinks to this fraction of it.
 const WAL_CACHE_SHARE: u64 = 32;
@@ -108,19 +105,17 @@ impl Member {
         self.local.maintain(move |state| health.notice("addresses", move || state.clone()))
     }
 
-    /// Waits for the drain, transfers leadership, and closes the peer connections.
-    pub(crate) async fn step_down_on_drain(self, draining: CancellationToken) {
-        draining.cancelled().await;
-        let node = self.local.groups.node();
-        let status = self.group.status().await;
-        if status.is_ok_and(|status| status.membership.voters.iter().any(|voter| *voter != node)) {
-            let mut leadership = self.group.leadership();
-            self.group.resign().await;
-            let transferred = leadership.wait_for(|state| !state.is_here);
-            // If the transfer fails, the other members elect a leader after this node has stopped.
-            let _ = tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await;
-        }
-        self.local.disconnect();
+    /// Makes a graceful shutdown transfer leadership first, and close the peer connections last.
+    pub(crate) fn hand_over_on_shutdown(&self, context: &Context<Settings>) {
+        let group = self.group.clone();
+        context.before_drain(Box::pin(async move { group.hand_over(&[], &[]).await }));
+        let Self { local, group, .. } = self.clone();
+        context.after_drain(Box::pin(async move {
+            // This node may have been elected again during the drain.
+            group.hand_over(&[], &[]).await;
+            local.groups.linger().await;
+            local.disconnect();
+        }));
     }
 }
 
@@ -141,7 +136,7 @@ async fn open_local(
     let host = Host {
         tasks: context.tasks.clone(),
         stop: context.stop.clone(),
-        links: CancellationToken::new(),
+        links: context.stop.child_token(),
         metrics: context.metrics.clone(),
     };
     let members = context.members.clone();

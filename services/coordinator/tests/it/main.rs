@@ -49,6 +49,7 @@ mod quorum_loss;
 mod rate_limits;
 mod ready;
 mod restore;
+mod rolling_restart;
 mod safe_to_stop;
 mod server;
 mod services;
