@@ -18,6 +18,7 @@
 //!
 //! **Invariant:** a message is assigned only to a consumer that holds fewer than its limit.
 
+mod history;
 mod link;
 mod receivers;
 mod registry;
@@ -28,6 +29,7 @@ use crate::ack::AckId;
 use crate::dispatch::NotLeading;
 use crate::ids::Millis;
 
+pub(crate) use history::DeliveryHistory;
 pub(crate) use registry::{AssignmentLimits, Registry};
 
 /// Maximum number of consumers of one queue.

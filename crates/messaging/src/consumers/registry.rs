@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::history::DeliveryHistory;
 use super::link::{Consumer, Link, Turn};
 use super::receivers::Receivers;
 use super::{
@@ -11,14 +12,11 @@ use super::{
 };
 use crate::ack::AckId;
 use crate::config::Policy;
-use crate::dispatch::{Dispatcher, LeasedMessage, RECLAIM_MS, Release, Spec};
+use crate::dispatch::{Dispatcher, LeasedMessage, RECLAIM_MS, Release};
 use crate::ids::{Epoch, Millis};
 
 /// The number of assigned messages and unreported deliveries at which the leader assigns no more.
-const MAX_UNREPORTED: usize = 8_192;
-/// The number of messages per priority that a former leader can have delivered without a trace in
-/// the log: [`MAX_UNREPORTED`], and the report that was being written.
-const MAX_IN_DOUBT: usize = MAX_UNREPORTED + 2_048;
+pub(super) const MAX_UNREPORTED: usize = 8_192;
 /// The time for which an acknowledged message is withheld while its removal is being committed.
 const ACK_HOLD_MS: Millis = 5_000;
 
@@ -56,17 +54,13 @@ pub(crate) struct Registry {
     has_had_consumer: bool,
     /// The last time at which a client received, or a consumer was known to exist.
     last_used_ms: Millis,
-    /// The messages below this ID were stored before this term.
-    inherited_below: u64,
-    /// For each priority, the ID from which no former leader has delivered a message without
-    /// reporting it. Computed for the first delivery that needs it.
-    doubt_horizons: Vec<u64>,
+    pub(crate) history: DeliveryHistory,
 }
 
 impl Registry {
-    /// Creates the registry of a new leader. `next` is the ID of the next message to be stored.
-    pub(crate) fn new(is_successor: bool, next: u64) -> Self {
-        Self { is_successor, inherited_below: next, ..Self::default() }
+    /// Creates the registry of a new leader.
+    pub(crate) fn new(is_successor: bool, history: DeliveryHistory) -> Self {
+        Self { is_successor, history, ..Self::default() }
     }
 
     pub(crate) fn is_successor(&self) -> bool {
@@ -290,6 +284,9 @@ impl Registry {
             delivery: lease.delivery,
             until: 0,
         }]);
+        if dispatcher.attempts(lease.message) == lease.delivery {
+            self.history.note_unsent(lease.message, lease.delivery);
+        }
         if let Some(consumer) = consumer {
             self.link(id).unassign(consumer, dispatcher);
         }
@@ -431,23 +428,6 @@ impl Registry {
     /// Takes the leases that a link has lost.
     pub(crate) fn take_lost(&mut self, id: LinkId) -> Vec<(u64, u32)> {
         std::mem::take(&mut self.link(id).lost)
-    }
-
-    /// Returns true if a former leader may have delivered a message without reporting it.
-    pub(crate) fn is_in_doubt(
-        &mut self,
-        message: u64,
-        spec: &Spec,
-        dispatcher: &Dispatcher,
-    ) -> bool {
-        if message >= self.inherited_below {
-            return false;
-        }
-        if self.doubt_horizons.is_empty() {
-            self.doubt_horizons = dispatcher.undelivered_horizons(MAX_IN_DOUBT);
-        }
-        // Only the messages without a group are delivered in the order of their IDs.
-        spec.group.is_some() || message < self.doubt_horizons[usize::from(spec.priority)]
     }
 
     /// Describes all consumers.

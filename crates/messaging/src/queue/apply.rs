@@ -21,6 +21,7 @@ use super::{
 };
 use crate::bits::Bits;
 use crate::config::QueueConfig;
+use crate::consumers::DeliveryHistory;
 use crate::dedup::IdempotencyKey;
 use crate::dispatch::{Progress, Spec, is_superseded};
 use crate::extension::ExtensionCommand;
@@ -140,7 +141,10 @@ impl Queue {
             QueueCommand::Configure { version, config } => {
                 self.configure(version, config, Arc::default())
             }
-            QueueCommand::Delivered { progress } => self.record_progress(&progress),
+            QueueCommand::Delivered { progress } => {
+                self.record_handover(&payload[records..]);
+                self.record_progress(&progress)
+            }
             QueueCommand::Settle { why, items } => QueueReply::Settled(self.settle(why, &items)),
             QueueCommand::Purge => self.purge(),
             QueueCommand::BeginMove(order) => self.begin_move(order),
@@ -173,6 +177,8 @@ impl Queue {
         let Some(skip) = Skip::decode(payload, &mut state.now) else {
             return QueueReply::NotUnderstood;
         };
+        // A restore or a forced recovery may have lost the entry that revoked the handover.
+        self.handover = None;
         state.next = MessageId(skip.advance(state.next.0));
         state.tasks = MoveTask::skip_ids(std::mem::take(&mut state.tasks), |id| skip.advance(id));
         QueueReply::Done
@@ -434,6 +440,7 @@ impl Queue {
             masked.remove(id.0);
         }
         self.dispatcher.forget(id.0);
+        self.consumers.history.forget(id.0);
         self.condemned.remove(id.0);
         let is_withheld = self.state.is_withheld(id.0);
         if is_withheld {
@@ -472,6 +479,7 @@ impl Queue {
         self.condemned = CondemnedMessages::default();
         self.state.counters.purged += removed;
         self.dispatcher.clear();
+        self.consumers.history = DeliveryHistory::default();
         QueueReply::Purged(removed)
     }
 

@@ -102,6 +102,17 @@ impl Leader {
         self.apply(&QueueCommand::Delivered { progress }, &Records::default());
     }
 
+    fn log_handover(&mut self) {
+        self.report();
+        self.append(self.queue.handover_entry(self.now).unwrap());
+    }
+
+    /// Returns the `redelivered` flags that a new consumer gets.
+    fn flags(&mut self) -> Vec<bool> {
+        self.attach(B, vec![spec(9, 100)]);
+        self.poll(B).iter().map(|received| received.is_redelivered).collect()
+    }
+
     /// Replaces the leader with one that has only the log.
     fn fail_over(&mut self) {
         self.queue = Queue::new();
@@ -360,6 +371,60 @@ fn only_messages_that_former_leader_can_have_delivered_are_in_doubt() {
     assert_eq!(received.len(), MESSAGES);
     assert!(unreported > 0 && received[..unreported].iter().all(|message| message.is_redelivered));
     assert!(received[MESSAGES / 2..].iter().all(|message| !message.is_redelivered));
+}
+
+#[test]
+fn handover_flags_only_sent_messages() {
+    let mut leader = Leader::new();
+    leader.send(3);
+    leader.attach(A, vec![spec(1, 2)]);
+    let received = leader.poll(A);
+    leader.report();
+    leader.cancel(A, 1);
+    leader.settle(A, received[0], Settlement::Release);
+    leader.settle(A, received[1], Settlement::Undelivered);
+    leader.log_handover();
+    leader.send(1);
+    leader.fail_over();
+    let snapshot = leader.queue.snapshot()();
+    assert_eq!(leader.flags(), [true, false, false, false]);
+
+    leader.queue = Queue::new();
+    leader.queue.restore(&snapshot).unwrap();
+    leader.queue.lead(leader.epoch);
+    assert_eq!(leader.flags(), [true, false, false, false]);
+}
+
+#[test]
+fn handover_is_void_after_resumption_or_another_term() {
+    let resume = |leader: &mut Leader| leader.append(Queue::resumption_entry(leader.now));
+    for interrupt in [resume, Leader::fail_over] {
+        let mut leader = Leader::new();
+        leader.send(1);
+        leader.log_handover();
+        interrupt(&mut leader);
+        assert_eq!(leader.flags(), [false]);
+        leader.fail_over();
+        assert_eq!(leader.flags(), [true]);
+    }
+}
+
+#[test]
+fn handover_keeps_doubt_of_earlier_failover() {
+    let mut leader = Leader::new();
+    leader.send(1);
+    leader.fail_over();
+    leader.send(1);
+    leader.log_handover();
+    leader.fail_over();
+    assert_eq!(leader.flags(), [true, false]);
+}
+
+/// Existing logs contain this layout, and 0.3.0 reads it as an empty report.
+#[test]
+fn handover_entry_is_empty_report_with_record() {
+    let entry = Leader::new().queue.handover_entry(7).unwrap();
+    assert_eq!(entry[..], [3, 7, 0, 0, 0, 0, 0, 0, 0, 2, 0, 1, 1, 0, 0]);
 }
 
 #[test]

@@ -282,8 +282,8 @@ impl Queue {
     fn assignment(&mut self, consumer: Option<u64>, taken: LeasedMessage) -> Assignment {
         let slot = self.state.table.get(taken.id).expect("a dispatched message is in the table");
         let stored = slot.stored();
-        let is_redelivered = taken.delivery > 1
-            || self.consumers.is_in_doubt(taken.id, &slot.spec(), &self.dispatcher);
+        let is_redelivered =
+            self.consumers.history.is_redelivery(taken, &slot.spec(), &self.dispatcher);
         let receipt = Receipt { taken, stored, first_ms: self.dispatcher.first_ms(taken.id) };
         let failures = self.dispatcher.failures(taken.id);
         Assignment { consumer, receipt, is_redelivered, failures }

@@ -21,6 +21,7 @@ mod cyclic_send;
 mod dead_letters;
 mod declaration;
 mod export;
+mod handover;
 mod leader;
 mod length_limit;
 mod lifetime;
@@ -49,6 +50,7 @@ use crate::request_results::RequestResults;
 use crate::snapshot;
 use crate::sparse::{DeadBytes, MessageLocations as _, trailer};
 use batch_sequence::LatestBatches;
+use handover::Handover;
 use table::Table;
 
 pub use crate::redrive_task::{MAX_TASKS, MoveOrder, MoveState, MoveTask};
@@ -323,6 +325,8 @@ pub struct Queue {
     requests: RequestResults,
     /// Replicated, like `state`.
     batches: LatestBatches,
+    /// Replicated, but not part of a backup.
+    handover: Option<Handover>,
     dispatcher: Dispatcher,
     /// Local to the leader.
     consumers: Registry,
@@ -375,6 +379,7 @@ impl Queue {
             state,
             requests: RequestResults::default(),
             batches: LatestBatches::default(),
+            handover: None,
             dispatcher: Dispatcher::default(),
             consumers: Registry::default(),
             live: Bits::default(),
@@ -392,7 +397,7 @@ impl Queue {
     /// caught up with the log.
     pub fn lead(&mut self, epoch: Epoch) {
         self.epoch = Some(epoch);
-        self.consumers = Registry::new(self.state.version > 0, self.state.next.0);
+        self.consumers = Registry::new(self.state.version > 0, self.inherited_history(epoch));
         self.dispatcher.release_claims();
         self.move_due = 0;
         self.lifetime = lifetime::LifetimeClock::default();
@@ -491,6 +496,7 @@ impl Queue {
         let state = self.state.clone();
         let requests = self.requests.clone();
         let batches = self.batches.clone();
+        let handover = self.handover.clone();
         move || {
             let digests = state.results.digests();
             let mut bytes = state.sections();
@@ -502,7 +508,10 @@ impl Queue {
                 ),
                 None => snapshot::append_section(&mut bytes, snapshot::VERSION, &(&state, digests)),
             }
-            bytes.extend(state.trailer());
+            bytes.extend(match &handover {
+                Some(handover) => trailer::encode(&(&state.dead_bytes, handover)),
+                None => state.trailer(),
+            });
             batches.prepend_to(requests.prepend_to(bytes))
         }
     }
@@ -511,6 +520,7 @@ impl Queue {
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
         let (batches, snapshot) = LatestBatches::split_from(snapshot)?;
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
+        let handover = Handover::in_snapshot(snapshot);
         let (mut snapshot, dead_bytes) = trailer::split::<DeadBytes>(snapshot)?;
         let outbox =
             snapshot::take_section(&mut snapshot, snapshot::WITH_OUTBOX)?.unwrap_or_default();
@@ -527,6 +537,7 @@ impl Queue {
             dead_bytes.unwrap_or_else(|| self.estimate_dead_bytes(self.state.next.0));
         self.requests = requests;
         self.batches = batches;
+        self.handover = handover;
         if mutants::is(Mutant::DedupForgotten) {
             self.state.dedup = Window::new(MAX_DEDUP_IDS);
         }
