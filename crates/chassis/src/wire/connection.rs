@@ -118,6 +118,9 @@ impl<P: Protocol> Connection<P> {
     pub(super) async fn close(self, reason: CloseReason) {
         let Self { mut protocol, reader, output, pushes, caller, address, settings, .. } = self;
         let mut closing = Closing { reason, reader, output, caller, address, settings };
+        if reason == CloseReason::Draining {
+            protocol.drain().await;
+        }
         closing.finish_replies(pushes).await;
         let farewell = protocol.close(reason).await;
         drop(protocol);

@@ -77,6 +77,15 @@ pub trait Protocol: Send + 'static {
         let _ = common_name;
     }
 
+    /// Waits for the work that will still push a message to the client, when the drain has stopped the
+    /// requests.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    fn drain(&mut self) -> impl Future<Output = ()> + Send {
+        ready(())
+    }
+
     /// Finishes the session's work, and returns the last bytes for the client, which may be gone.
     /// The future must complete soon, and its reply must not be deferred.
     fn close(&mut self, reason: CloseReason) -> impl Future<Output = Reply> + Send {

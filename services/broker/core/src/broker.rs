@@ -27,7 +27,7 @@ use crate::node::{Activity, Node};
 use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
 use crate::request_reply::RequestReply;
-use crate::route::{Peers, Router};
+use crate::route::{Departures, Peers, Router};
 use crate::sessions::Sessions;
 use crate::storage::entry_cache::EntryCache;
 use crate::storage_limits::StorageLimiter;
@@ -201,6 +201,7 @@ fn new_router(context: &Context<Settings>, member: &Member, activity: Activity) 
     Arc::new(Router {
         node,
         peers: Peers::new(config.cluster.members.id(), Arc::clone(&context.peer_trust)),
+        departures: Departures::default(),
         election_timeout: Duration::from_millis(config.cluster.members.election_ms),
     })
 }

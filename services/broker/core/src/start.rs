@@ -11,7 +11,7 @@ use raft_node::{ClusterIdSource, MemberInfo};
 use runtime::Spawn as _;
 
 use crate::broker::Broker;
-use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover};
+use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover, Shutdown};
 use crate::config::{SERVICE_NAME, Settings};
 use crate::maintenance::{Cleaner, Relocator};
 use crate::metrics::Metrics;
@@ -139,7 +139,14 @@ async fn start_features(
     let catalog_failed = member.catalog.ended();
     let removed = member.maintain(context);
     let fenced = member.local.startup.fenced(&member.local.groups);
-    context.tasks.spawn_essential("step_down", member.shut_down(node.clone()));
+    let shutdown = Shutdown {
+        router: router.clone(),
+        local: member.local.clone(),
+        consumers: broker.consumers.clone(),
+        captures: broker.captures.clone(),
+        webhook_pushers: broker.webhooks.pushers.clone(),
+    };
+    shutdown.register(context, &broker.live_links);
     cluster::watch_stalls(context, node);
     cluster::copies::observe(context, router);
     cluster::watch_leader(router.clone(), &context.health);

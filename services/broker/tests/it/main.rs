@@ -49,6 +49,7 @@ mod relocation;
 mod replace;
 mod request_reply;
 mod restart;
+mod rolling_restart;
 mod safe_to_stop;
 mod server;
 mod simulated_disk;

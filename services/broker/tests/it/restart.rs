@@ -14,20 +14,14 @@ async fn queue_keeps_messages_settings_acks_and_leases() {
     let received = broker.receive("/v1/queues/q/receive", 2, 0.0).await;
     broker.settle("/v1/queues/q/ack", &received[..1], json!({})).await;
 
-    // The delivery may or may not have been logged before the graceful stop.
     let broker = broker.restart().await;
     let queue = broker.get("/v1/queues/q").await;
     assert_eq!(queue["config"]["capacity"]["messages"], 5);
     assert_eq!(queue["stats"]["messages"], 2, "{queue}");
     let again = broker.receive("/v1/queues/q/receive", 9, 0.0).await;
-    let late = broker.settle("/v1/queues/q/ack", &received[1..], json!({})).await;
-    match data(&again)[..] {
-        // Logged: the message is still leased to the original consumer.
-        ["ready"] => assert_eq!(late, ["ok"]),
-        // Not logged: the message is redelivered, so the original ack is late.
-        ["held", "ready"] => assert_eq!(late, ["late"]),
-        ref other => panic!("delivered {other:?}"),
-    }
+    let acked = broker.settle("/v1/queues/q/ack", &received[1..], json!({})).await;
+    assert_eq!(data(&again), ["ready"]);
+    assert_eq!(acked, ["ok"], "the message is still leased to its consumer");
     broker.stop().await;
 }
 

@@ -18,13 +18,17 @@ fn listener_address(broker: &Node) -> SocketAddr {
 }
 
 async fn start_cluster(world: &World) -> Cluster {
-    Cluster::start_prepared(world, 3, |broker| {
+    start_brokers(world, 3).await
+}
+
+pub(crate) async fn start_brokers(world: &World, count: usize) -> Cluster {
+    Cluster::start_prepared(world, count, |broker| {
         broker.settings = Some(json!({ "amqp": { "listen": [listener_address(broker)] } }));
     })
     .await
 }
 
-async fn connect(broker: &Node) -> Client {
+pub(crate) async fn connect(broker: &Node) -> Client {
     let handshake = Handshake { token: ADMIN, ..Handshake::default() };
     Client::connect(listener_address(broker), handshake).await.unwrap()
 }

@@ -11,6 +11,7 @@ mod connections;
 mod consume;
 mod dead_letters;
 mod fan_out;
+mod handover;
 mod indirect_paths;
 mod limits;
 mod publish;

@@ -15,6 +15,7 @@ use messaging::catalog::Placement;
 use raft_node::{Group, StateMachine};
 use tokio::time::{Instant, sleep};
 
+use super::handover;
 use super::leader_transfer::best_target;
 use crate::directory::with_handle;
 use crate::route::{Router, peer_probe};
@@ -93,13 +94,19 @@ async fn transfer_all(router: &Router, mut successors: BTreeSet<NodeId>) {
         let is_draining = catalog.brokers().get(node).is_none_or(|broker| broker.draining);
         !is_draining && !router.peers.is_impaired(*node)
     });
-    transfer(&router.node.catalog, &successors).await;
+    if let Some(to) = target(&router.node.catalog, &successors).await
+        && let Ok(Err(error)) = router.node.catalog.transfer(to).await
+    {
+        tracing::debug!(refused = ?error, "leadership transfer of the catalog postponed");
+    }
     let directory = router.node.directory();
     for handle in directory.groups.values().filter(|handle| handle.is_led()) {
         with_handle!(handle, |handle| {
             let eligible = with_lasting_replica(&successors, &handle.route.placement());
-            if let Some(group) = handle.route.group() {
-                transfer(&group, &eligible).await;
+            if let Some(group) = handle.route.group()
+                && let Some(to) = target(&group, &eligible).await
+            {
+                handover::start_transfer(router, &handle.route, to);
             }
         });
     }
@@ -112,17 +119,15 @@ fn with_lasting_replica(brokers: &BTreeSet<NodeId>, placement: &Placement) -> BT
     brokers.iter().copied().filter(|node| Some(*node) != leaving && is_intact(*node)).collect()
 }
 
-/// Starts a transfer to a voter among `successors` that has all committed entries.
-async fn transfer<M: StateMachine>(group: &Group<M>, successors: &BTreeSet<NodeId>) {
-    let Ok(mut status) = group.status().await else { return };
+/// Returns a voter among `successors` that has all committed entries.
+async fn target<M: StateMachine>(
+    group: &Group<M>,
+    successors: &BTreeSet<NodeId>,
+) -> Option<NodeId> {
+    let mut status = group.status().await.ok()?;
     let commit = status.commit;
     status.peers.retain(|peer| successors.contains(&peer.node) && peer.matched >= commit);
-    if status.role == RoleName::Leader
-        && let Some(to) = best_target(&status)
-        && let Ok(Err(error)) = group.transfer(to).await
-    {
-        tracing::debug!(group = group.id().0, refused = ?error, "leadership transfer postponed");
-    }
+    best_target(&status).filter(|_| status.role == RoleName::Leader)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use messaging::catalog::CatalogCommand;
 use serde::{Deserialize, Serialize};
 
-use super::ClusterAdmin;
+use super::{ClusterAdmin, handover};
 use crate::directory::{AnyGroup, with_handle};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::replicas::{CompletenessQuery, HostedGroup};
@@ -173,13 +173,17 @@ impl<H: HostedGroup> Op for TransferLeadership<H> {
                 return Ok(Err(TransferError::Unresponsive));
             }
         }
+        let pause = handover::pause(ctx.handle.route(), &ctx.group).await;
         if ctx.group.transfer(to).await.map_err(|_| LogError::Stopped)?.is_err() {
             return Ok(Err(TransferError::Unresponsive));
         }
+        let deadline = tokio::time::Instant::now() + TRANSFER_TIMEOUT;
+        ctx.group.wait_for_successor(term).await;
+        drop(pause);
         let mut leadership = ctx.group.leadership();
         let elected =
             leadership.wait_for(|current| current.term > term && current.leader.is_some());
-        match tokio::time::timeout(TRANSFER_TIMEOUT, elected).await {
+        match tokio::time::timeout_at(deadline, elected).await {
             Ok(Ok(current)) if current.leader == Some(to) => {
                 Ok(Ok(NewLeader { leader: to, term: current.term, is_new: true }))
             }

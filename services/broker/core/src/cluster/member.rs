@@ -13,7 +13,6 @@ use raft_node::{
 };
 use runtime::Spawn as _;
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 
 use super::{catalog_startup, force};
 use crate::config::{SERVICE_NAME, Settings};
@@ -21,9 +20,7 @@ use crate::node::Node;
 use crate::storage::state_machine::{CatalogMachine, StampObserver};
 use crate::time::Time;
 
-/// Maximum time that a stopping broker waits for its leadership transfers.
-const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Poll interval while waiting for leadership transfers or for the catalog.
+/// Poll interval while waiting for the catalog.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The broker as the owner of a data directory.
@@ -78,7 +75,7 @@ impl Member {
         let host = Host {
             tasks: context.tasks.clone(),
             stop: context.stop.clone(),
-            links: CancellationToken::new(),
+            links: context.stop.child_token(),
             metrics: context.metrics.clone(),
         };
         let clock_file = ClockFile::new(dir, context.clock.clone());
@@ -146,29 +143,6 @@ impl Member {
             node.directory().caught_up.set();
             check.pass();
         });
-    }
-
-    /// Waits for the graceful shutdown, transfers all leaderships, then disconnects from the peers.
-    pub(crate) async fn shut_down(self, node: Arc<Node>) {
-        node.draining.cancelled().await;
-        let me = self.local.groups.node();
-        let status = self.catalog.status().await;
-        let has_others = status
-            .is_ok_and(|status| status.membership.members().into_iter().any(|member| member != me));
-        if has_others {
-            let step_down = async {
-                loop {
-                    self.local.groups.resign_all().await;
-                    if !node.directory().leads() && !self.catalog.leadership().borrow().is_here {
-                        return;
-                    }
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-            };
-            // After a timeout, the other brokers hold elections once this one has stopped.
-            let _ = tokio::time::timeout(STEP_DOWN_TIMEOUT, step_down).await;
-        }
-        self.local.disconnect();
     }
 }
 

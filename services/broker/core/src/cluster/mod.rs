@@ -15,6 +15,7 @@ pub(crate) mod catch_up;
 pub(crate) mod copies;
 pub(crate) mod copy_limit;
 mod force;
+mod handover;
 mod inspection;
 mod kafka_address;
 mod leader_transfer;
@@ -30,6 +31,7 @@ mod reconcile;
 mod recover;
 mod recover_replica;
 pub(crate) mod redundancy;
+mod shutdown;
 mod stalls;
 mod voters;
 
@@ -52,6 +54,7 @@ pub(crate) use readiness::watch as watch_leader;
 pub(crate) use reconcile::Reconciler;
 pub use recover::{RecoverError, RecoveryMode};
 pub(crate) use recover_replica::RecoverReplica;
+pub(crate) use shutdown::Shutdown;
 pub(crate) use stalls::watch as watch_stalls;
 
 /// The operator's actions on the cluster: membership, leadership transfer and recovery.

@@ -15,6 +15,7 @@ use messaging::catalog::{Catalog, CatalogCommand, Placement};
 use messaging::placement::{GroupView, Step, step};
 use tokio::time::Instant;
 
+use super::handover;
 use crate::directory::{AnyGroup, LeaderTerm, with_handle};
 use crate::error::{AdminError, LogError};
 use crate::replicas::{CompletenessQuery, HostedGroup};
@@ -154,13 +155,14 @@ impl ReplicaMover {
                     tracing::debug!(group = id.0, "new replica is still catching up");
                     return Ok(());
                 }
+                if remove == Some(me) {
+                    handover::prepare_removal(&self.router, route, led.term).await;
+                }
                 let promote = promote.map(|node| Change::Promote { node });
                 promote.into_iter().chain(remove.map(|node| Change::Remove { node })).collect()
             }
             Step::Transfer(to) => {
-                if let Ok(Err(error)) = group.transfer(to).await {
-                    tracing::debug!(group = id.0, refused = ?error, "leadership transfer postponed");
-                }
+                handover::start_transfer(&self.router, route, to);
                 return Ok(());
             }
             Step::End { done } => {

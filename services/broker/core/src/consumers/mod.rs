@@ -211,6 +211,17 @@ impl Consumers {
         Inbox::new(self.0.clone(), session, client)
     }
 
+    /// Resolves when the leaders have all settlements so far, and the acks are in the log.
+    pub(crate) async fn flush(&self) {
+        let mut flushes = Vec::new();
+        for link in self.0.links.lock().values() {
+            let (done, flushed) = tokio::sync::oneshot::channel();
+            link.send(mailbox::Command::Flush(done));
+            flushes.push(flushed);
+        }
+        erased::join_all(flushes).await;
+    }
+
     /// Lists the consumers of a queue on all brokers.
     pub fn list<'a>(
         &'a self,

@@ -125,14 +125,16 @@ impl Op for UpdateLink {
             }
             Ok((reply, batch))
         };
+        let admitted = ctx.handle.route.deliveries.enter()?;
         let (mut reply, batch) = ctx.group.local(apply).await?.map_err(detached)?;
         wake(&ctx.handle.route);
         outbox::add(&ctx, &released).await?;
         if needs_confirmation {
             reply.fetched = read_jobs(&ctx, batch.epoch, batch.assignments).await?;
-            let ids = reply.fetched.iter().map(|leased| leased.job.ack_id).collect();
-            wait_for_logged_leases(&ctx, ids).await;
         }
+        drop(admitted);
+        let ids = reply.fetched.iter().map(|leased| leased.job.ack_id).collect();
+        wait_for_logged_leases(&ctx, ids).await;
         if has_subscriptions && ctx.handle.options.auto_delete {
             lifetime::log_first_consumer(&ctx).await?;
         }
@@ -190,6 +192,7 @@ impl Op for PollLink {
                     if is_final { Some(machine.state.take_lost_leases(link)?) } else { None };
                 Ok((poll, lost))
             };
+            let admitted = route.deliveries.enter()?;
             let (poll, lost) = ctx.group.local(poll).await?.map_err(detached)?;
             is_first = false;
             if poll.wakes_others {
@@ -203,7 +206,7 @@ impl Op for PollLink {
                     let jobs = read_jobs(&ctx, poll.epoch, poll.assignments).await?;
                     return Ok(PollReply { lost, jobs });
                 }
-                None => (),
+                None => drop(admitted),
             }
             let wait_ms = poll.next_due.map_or(POLL_MS, |due| due.saturating_sub(now));
             let due = Instant::now() + Duration::from_millis(wait_ms.clamp(1, POLL_MS));

@@ -64,6 +64,9 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum poll interval, so that a clock that was set back cannot stall a request.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The time that a poll in flight has to finish when the drain starts. It may have leased messages.
+const DRAIN_GRACE: Duration = Duration::from_millis(100);
+
 /// Duration of one long poll on a partition.
 pub const POLL_TIMEOUT_MS: u64 = 30_000;
 /// Delay before a long poll that has ended early is sent to the leader again.
@@ -129,7 +132,7 @@ pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageErro
         let outcome = tokio::select! {
             biased;
             outcome = node.unless_stalled(request) => outcome,
-            () = node.draining.cancelled() => return Ok(Vec::new()),
+            () = drain_grace_ended(node) => return Ok(Vec::new()),
         };
         let should_retry = match &outcome {
             Ok(messages) => messages.is_empty(),
@@ -176,6 +179,7 @@ pub(crate) async fn poll_local<S: MessageSource>(
             tokio::select! {
                 biased;
                 () = tokio::time::sleep_until(end) => return Ok(Vec::new()),
+                () = node.draining.cancelled() => return Ok(Vec::new()),
                 () = source.changed() => (),
                 () = Box::pin(tokio::time::sleep(interval.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL))) => (),
             }
@@ -198,6 +202,18 @@ pub(crate) async fn run<T>(
     let node = &router.node;
     let WaitLimit { wait, deadline } = wait_limit;
     let wait = wait + router.election_timeout;
-    let waiting = Box::pin(chassis::long_poll::wait(polls, wait, deadline, &node.draining));
+    let polls = async {
+        tokio::select! {
+            biased;
+            outcome = polls => outcome,
+            () = drain_grace_ended(node) => Ok(Vec::new()),
+        }
+    };
+    let waiting = Box::pin(chassis::long_poll::wait(polls, wait, deadline, &node.stop));
     node.unless_stalled(waiting.map(|outcome| outcome.unwrap_or(Ok(Vec::new())))).await
+}
+
+async fn drain_grace_ended(node: &Node) {
+    node.draining.cancelled().await;
+    Box::pin(tokio::time::sleep(DRAIN_GRACE)).await;
 }

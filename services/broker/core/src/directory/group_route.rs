@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::delivery_gate::DeliveryGate;
 use crate::error::{LogError, MessageError};
 use crate::storage::partition_waiters::Audience;
 use crate::storage::state_machine::PartitionMachine;
@@ -27,6 +28,7 @@ pub(crate) struct GroupRoute<M> {
     hint: AtomicU64,
     /// Wakes the leader maintenance task, which logs progress and moves dead letters.
     pub(crate) maintenance: Arc<Notify>,
+    pub(crate) deliveries: DeliveryGate,
     /// Counts events other than log entries that can make messages available.
     changes: watch::Sender<u64>,
     /// Cancelled when the group is deleted.
@@ -103,6 +105,7 @@ impl<M> GroupRoute<M> {
             placement: watch::Sender::new(placement),
             hint: AtomicU64::new(0),
             maintenance: Arc::default(),
+            deliveries: DeliveryGate::default(),
             changes: watch::Sender::new(0),
             deleted: CancellationToken::new(),
             dead_letter_error: watch::Sender::new(None),

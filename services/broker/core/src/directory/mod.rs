@@ -4,6 +4,7 @@
 //! resource stays valid, but its group is stopped.
 
 mod captures;
+mod delivery_gate;
 mod group_route;
 mod initial_gap;
 mod topic_id;
@@ -38,6 +39,7 @@ use crate::metrics::Destination;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 pub use consensus::{GroupId, NodeId};
+pub(crate) use delivery_gate::Pause;
 pub use group_route::GroupVersion;
 pub(crate) use group_route::{GroupRoute, LeaderTerm, LocalReplica, ReplicaFault, RouteTarget};
 pub(crate) use initial_gap::InitialGap;
@@ -284,11 +286,6 @@ impl Directory {
         of_queues
             .chain(subscriptions.map(|subscription| &subscription.entry.config.dead_letter))
             .flatten()
-    }
-
-    /// Returns true if this node leads any group.
-    pub(crate) fn leads(&self) -> bool {
-        self.groups.values().any(AnyGroup::is_led)
     }
 
     /// Returns the queue with this group, unless it was deleted.

@@ -44,6 +44,11 @@ async fn serve(
     body: Bytes,
 ) -> Result<impl IntoResponse, Problem> {
     let peer_ops = started(&cell)?;
+    let calls = &peer_ops.router.departures.peer_calls;
+    let _in_flight = calls.token();
+    if calls.is_closed() {
+        return Err(Problem::new(Code::Unavailable, "this broker is shutting down; use another"));
+    }
     let time = &peer_ops.router.node.time;
     causal_time::receive(time, &headers);
     let reply = peer_ops.dispatch(&body).await?;

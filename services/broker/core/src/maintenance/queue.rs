@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use messaging::catalog::QueueEntry;
-use messaging::dispatch::Progress;
+use messaging::dispatch::{NotLeading, Progress};
 use messaging::ids::{Epoch, Millis};
-use messaging::queue::{LifetimeStep, MoveState, QueueCommand};
+use messaging::queue::{LifetimeStep, MoveState, Queue, QueueCommand};
 use messaging::relocation::MessageStore;
 
 use super::{MAX_PROGRESS, Relocator};
@@ -19,7 +19,7 @@ use crate::moves::redrive::sweep;
 use crate::moves::{MoverHandle, QueueDeadLetters};
 use crate::queues::{lifetime, outbox};
 use crate::replicas::{LeaderTask, NextRun, TransferJob};
-use crate::route::{OnFullDisk, OpContext};
+use crate::route::{OnFullDisk, OpContext, propose_leading};
 use crate::storage::state_machine::QueueMachine;
 
 /// The leader task of a queue.
@@ -128,6 +128,20 @@ impl LeaderTask for QueueMaintenance {
             (false, true) => NextRun::Eager(due),
             (false, false) => NextRun::Due(due),
         })
+    }
+
+    async fn log_handover(ctx: &OpContext<QueueHandle>) -> Result<(), MessageError> {
+        let now = ctx.node().now_ms();
+        let entry = ctx.group.local(move |machine| machine.state.handover_entry(now)).await?;
+        let entry = entry.ok_or(NotLeading)?;
+        propose_leading(&ctx.group, ctx.term()?, entry, OnFullDisk::Allow).await?;
+        Ok(())
+    }
+
+    async fn revoke_handover(ctx: &OpContext<QueueHandle>) -> Result<(), MessageError> {
+        let entry = Queue::resumption_entry(ctx.node().now_ms());
+        propose_leading(&ctx.group, ctx.term()?, entry, OnFullDisk::Allow).await?;
+        Ok(())
     }
 }
 

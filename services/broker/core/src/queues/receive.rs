@@ -143,6 +143,7 @@ impl MessageSource for QueueSource {
         let OpContext { router, handle: queue, group, .. } = &self.ctx;
         self.seen = queue.route.version(group);
         let start = router.node.clock.now();
+        let _admitted = queue.route.deliveries.enter()?;
         let (received, guard) = self.lease().await?;
         if received.receipts.is_empty() {
             return Ok(PollResult { messages: Vec::new(), next_due: received.next_due });

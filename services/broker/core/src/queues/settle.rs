@@ -77,6 +77,8 @@ impl Op for SettleJobs {
         let OpContext { router, handle: queue, group, .. } = &ctx;
         let now = router.node.now_ms();
         let is_ack = action.is_ack();
+        // An ack is a log entry, so it cannot be lost in a handover.
+        let _admitted = if is_ack { None } else { Some(queue.route.deliveries.enter()?) };
         let validate_all = move |machine: &mut QueueMachine| {
             let policy = machine.state.advance(now);
             let validate = |id: &AckId| {

@@ -67,6 +67,20 @@ pub(crate) trait LeaderTask: Send + 'static {
         &mut self,
         ctx: &OpContext<Self::On>,
     ) -> impl Future<Output = Result<NextRun, MessageError>> + Send;
+
+    /// Records in the log that all deliveries of this term are there.
+    fn log_handover(
+        _ctx: &OpContext<Self::On>,
+    ) -> impl Future<Output = Result<(), MessageError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
+    /// Revokes that record, before the deliveries resume in the same term.
+    fn revoke_handover(
+        _ctx: &OpContext<Self::On>,
+    ) -> impl Future<Output = Result<(), MessageError>> + Send {
+        std::future::ready(Ok(()))
+    }
 }
 
 /// Runs the replica until it is removed or the process stops. `new_task` is called once per term of
@@ -117,6 +131,7 @@ async fn serve<H: HostedGroup, T: LeaderTask<On = H>>(
             if group.local(HostedMachine::follow).await.is_err() {
                 return;
             }
+            handle.route().deliveries.open();
             handle.route().wake();
         } else if leadership.changed().await.is_err() {
             return;
@@ -165,7 +180,12 @@ async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
 async fn run_task<T: LeaderTask>(ctx: &OpContext<T::On>, mut task: T) {
     let mut configured: Option<Arc<T::Entry>> = None;
     let job = ctx.node().jobs.register_for(T::NAME, ctx.handle.route().title());
+    let gate = &ctx.handle.route().deliveries;
     loop {
+        let is_paused = gate.is_pause_requested() && gate.close().await;
+        if !is_paused {
+            gate.open();
+        }
         job.start();
         let entry = T::entry(&ctx.handle, &ctx.node().directory());
         let is_new = match (&entry, &configured) {
@@ -187,6 +207,33 @@ async fn run_task<T: LeaderTask>(ctx: &OpContext<T::On>, mut task: T) {
             Err(error) => Err(error),
         };
         job.finish(&next);
-        sleep::until(ctx, next, &ctx.handle.route().maintenance).await;
+        if is_paused && !matches!(next, Ok(NextRun::Now)) {
+            Box::pin(await_handover::<T>(ctx, next.map(drop))).await;
+            continue;
+        }
+        tokio::select! {
+            () = sleep::until(ctx, next, &ctx.handle.route().maintenance) => (),
+            () = gate.pause_requested(), if !is_paused => (),
+        }
+    }
+}
+
+/// Completes a pause, and returns if it ends within the term. `logged` is the outcome of the run that
+/// has logged the last deliveries.
+async fn await_handover<T: LeaderTask>(
+    ctx: &OpContext<T::On>,
+    mut logged: Result<(), MessageError>,
+) {
+    let route = ctx.handle.route();
+    if logged.is_ok() {
+        logged = T::log_handover(ctx).await;
+    }
+    if let Err(error) = logged {
+        tracing::debug!(title = route.title(), %error, "cannot log the deliveries for a handover");
+    }
+    route.deliveries.hold().await;
+    // A handover with an unknown outcome may be in the log too.
+    while T::revoke_handover(ctx).await.is_err() {
+        tokio::time::sleep(CONFIRM_INTERVAL).await;
     }
 }

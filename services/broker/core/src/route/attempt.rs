@@ -137,6 +137,7 @@ impl<'a, H: GroupHandle> Attempts<'a, H> {
             RouteTarget::Remote => {
                 self.router.check_not_lost(&route.placement())?;
                 let mut others = route.candidates();
+                self.router.departures.avoid_stopping(&mut others);
                 peers.move_unresponsive_last(&mut others);
                 *others.get(attempt % others.len().max(1)).ok_or(LogError::NoLocalReplica)?
             }

@@ -27,6 +27,7 @@ mod attempt;
 pub(crate) mod boxed_op;
 pub(crate) mod causal_time;
 pub(crate) mod deferred_reply;
+mod departures;
 mod op;
 mod peer;
 pub(crate) mod peer_probe;
@@ -53,6 +54,7 @@ use boxed_op::{BoxedOp, OpState, Routed, erase};
 use peer::CallOptions;
 use served_by::{Recorder, RequestScope};
 
+pub(crate) use departures::Departures;
 pub(crate) use op::{GroupHandle, LinkLookup, Op, OpContext, OpKind, RunsOn};
 pub(crate) use peer::{PeerRequest, Peers};
 pub(crate) use propose::{
@@ -71,6 +73,7 @@ pub(crate) const LOST_GROUP_REMEDY: &str = "to continue without the messages, de
 pub(crate) struct Router {
     pub(crate) node: Arc<Node>,
     pub(crate) peers: Peers,
+    pub(crate) departures: Departures,
     /// The Raft election timeout, from which the liveness timeouts derive.
     pub(crate) election_timeout: Duration,
 }

@@ -183,7 +183,7 @@ pub(crate) async fn run(router: Arc<Router>) {
         join_all(requests).await;
         let others: Vec<_> = probes.iter().filter_map(|(_, probe)| *probe.clocks.lock()).collect();
         router.node.time.synchronize(&others);
-        tokio::time::sleep(timeout / 2).await;
+        router.sleep_unless_peer_returns(timeout / 2).await;
     }
 }
 

@@ -59,7 +59,12 @@ impl Router {
             {
                 return Err(LogError::NoLeader { hint: None }.into());
             }
-            RouteTarget::Follower { group, .. } if runs_on == RunsOn::AnyReplica => (group, None),
+            // A stopping broker sends its callers to the leader.
+            RouteTarget::Follower { group, .. }
+                if runs_on == RunsOn::AnyReplica && !self.node.draining.is_cancelled() =>
+            {
+                (group, None)
+            }
             RouteTarget::Follower { leader, .. } => {
                 let hint = leader.filter(|leader| *leader != self.node.id());
                 return Err(LogError::NoLeader { hint }.into());

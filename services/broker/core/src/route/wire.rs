@@ -1,6 +1,7 @@
 //! The wire format of the peer RPC: a [`Header`], then the operation, both in postcard.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chassis::payload::Parts;
 use client::http::{Client, Config};
@@ -34,11 +35,27 @@ pub(crate) struct Header {
     pub(crate) group: GroupId,
 }
 
+/// Interval between the calls that the circuit breaker admits to a failing peer.
+const BREAKER_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Creates an HTTP client for the peer listener at `url`.
 pub(super) fn client(url: &Url, trust: &Arc<TlsConfig>, max_reply_bytes: usize) -> Option<Client> {
     let user_agent = concat!("quartet-broker/", env!("CARGO_PKG_VERSION"));
-    let config =
-        Config { max_reply_bytes, user_agent, trust: Arc::clone(trust), ..Config::default() };
+    // A restarted broker can lead immediately, and no other one can then take its calls.
+    let breaker = resilience::breaker::Config {
+        open_min: BREAKER_INTERVAL,
+        open_max: BREAKER_INTERVAL,
+        probe_timeout: BREAKER_INTERVAL,
+        ramp: Duration::ZERO,
+        ..Config::default().breaker
+    };
+    let config = Config {
+        max_reply_bytes,
+        breaker,
+        user_agent,
+        trust: Arc::clone(trust),
+        ..Config::default()
+    };
     Client::new(config, [url.clone()]).ok()
 }
 

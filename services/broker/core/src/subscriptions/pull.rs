@@ -297,6 +297,7 @@ impl PartitionSource<'_> {
     /// Returns `None` if the subscription does not exist.
     async fn pull(&self) -> Result<Option<PollResult<PulledMessage>>, MessageError> {
         loop {
+            let _admitted = self.ctx.handle.route.deliveries.enter()?;
             let Some(leased) = self.lease().await? else { return Ok(None) };
             match leased.pulled.feed.clone() {
                 // More messages must be scanned before any can be delivered.

@@ -105,6 +105,8 @@ impl Op for SettleMessages {
         let OpContext { router, handle: partition, group, .. } = &ctx;
         let now = router.node.now_ms();
         let is_ack = action.is_ack();
+        // An ack is a log entry, so it cannot be lost in a handover.
+        let _admitted = if is_ack { None } else { Some(partition.route.deliveries.enter()?) };
         let route = partition.route.clone();
         let validate_all = move |machine: &mut PartitionMachine| {
             let Some(mut leader) = machine.state.subscription_mut(id) else {

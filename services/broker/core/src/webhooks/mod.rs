@@ -2,9 +2,9 @@
 //! endpoint.
 //!
 //! Leases, delivery counts, backoff and dead letters work as for any subscription. This module
-//! decides when to send a request and what its response means. A pusher lives for one term of
-//! leadership. The log rejects its later settlements, and the next leader redelivers the message
-//! with the same `webhook-id`.
+//! decides when to send a request and what its response means. A pusher leases messages for one
+//! term of leadership, and settles its last requests with the next leader. If that leader does not know
+//! a lease, it redelivers the message with the same `webhook-id`.
 //!
 //! **Invariant:** no message is leased while the endpoint must not be called, so waiting does not
 //! count as a delivery.
@@ -31,6 +31,7 @@ use erased::{boxed, join_all};
 use messaging::ids::Name;
 use runtime::Spawn as _;
 use tokio_util::sync::DropGuard;
+use tokio_util::task::TaskTracker;
 
 use crate::catalog::CatalogAdmin;
 use crate::config::Settings;
@@ -53,6 +54,8 @@ pub struct Webhooks {
     catalog: Arc<CatalogAdmin>,
     pub caller: Caller,
     pub(crate) endpoints: Arc<Endpoints>,
+    /// The running pushers, for which a stopping broker waits.
+    pub(crate) pushers: TaskTracker,
     /// Time without a successful request after which a webhook is paused. 0 disables that.
     pause_after_ms: u64,
 }
@@ -65,6 +68,7 @@ impl Webhooks {
         config: &Settings,
     ) -> Self {
         Self {
+            pushers: TaskTracker::new(),
             node: router.node.clone(),
             router: router.clone(),
             catalog,
@@ -134,7 +138,7 @@ pub(crate) fn caller(config: &Settings) -> Result<Caller, StartError> {
     Ok(Caller::new(policy, tls))
 }
 
-/// The pushers of one partition in one term. Dropping this stops them.
+/// The pushers of one partition in one term. After this is dropped, they lease no more messages.
 pub(crate) struct Pushers {
     webhooks: Arc<Webhooks>,
     running: BTreeMap<Name, (Arc<SubscriptionHandle>, DropGuard)>,
@@ -154,10 +158,7 @@ impl Pushers {
         let is_same = |name: &Name, running: &Arc<SubscriptionHandle>| {
             topic.subscriptions.get(name).is_some_and(|current| Arc::ptr_eq(running, current))
         };
-        let replaced = self.running.extract_if(.., |name, (running, _)| !is_same(name, running));
-        for (_, (_, guard)) in replaced {
-            guard.disarm();
-        }
+        self.running.retain(|name, (running, _)| is_same(name, running));
         for (name, subscription) in &topic.subscriptions {
             if !self.running.contains_key(name)
                 && let Some(guard) = spawn(&self.webhooks, ctx, subscription)
@@ -183,7 +184,8 @@ fn spawn(
     let subscription = subscription.clone();
     let pusher =
         Pusher { webhooks: webhooks.clone(), ctx: ctx.clone(), subscription, push, webhook, slots };
-    let stop = ctx.node().stop.child_token();
-    ctx.node().tasks.spawn_until("webhook_pusher", stop.clone(), async move { pusher.run().await });
-    Some(stop.drop_guard())
+    let ended = ctx.node().draining.child_token();
+    let running = webhooks.pushers.track_future(pusher.run(ended.clone()));
+    ctx.node().tasks.spawn_until("webhook_pusher", ctx.node().stop.clone(), running);
+    Some(ended.drop_guard())
 }

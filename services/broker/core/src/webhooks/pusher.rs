@@ -9,6 +9,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use messaging::catalog::{CatalogCommand, Push};
 use messaging::dispatch::{PerGroup, Release};
+use tokio_util::sync::CancellationToken;
 
 use super::Webhooks;
 use super::endpoint::{Permit, Slot, Slots, Webhook};
@@ -73,11 +74,10 @@ pub(super) fn share(node: &Node, partition: &PartitionHandle, push: &Push) -> us
 }
 
 impl Pusher {
-    /// Pulls and sends messages until the pusher is cancelled or the broker drains.
-    pub(super) async fn run(self) {
-        let draining = self.ctx.node().draining.clone();
+    /// Pulls and sends messages until `ended` is cancelled, and then completes the requests in flight.
+    pub(super) async fn run(self, ended: CancellationToken) {
         let mut calls = FuturesUnordered::new();
-        while !draining.is_cancelled() {
+        while !ended.is_cancelled() {
             let wait = match self.pull().await {
                 Ok(pulled) => {
                     let pulled = pulled.into_iter();
@@ -88,7 +88,7 @@ impl Pusher {
                 Err(wait) => wait,
             };
             tokio::select! {
-                () = draining.cancelled() => (),
+                () = ended.cancelled() => (),
                 Some(()) = calls.next(), if !calls.is_empty() => (),
                 () = self.wait(wait) => (),
             }
@@ -259,7 +259,8 @@ impl Pusher {
         let attempt = || {
             let subscription = self.subscription.entry.id;
             let ids = vec![message.ack_id];
-            SettleMessages { subscription, ids, action: action.clone() }.run(self.ctx.clone())
+            let settle = SettleMessages { subscription, ids, action: action.clone() };
+            self.ctx.router.run(&self.ctx.handle, settle)
         };
         let classify = |error: &MessageError| {
             let offset = message.taken.id;

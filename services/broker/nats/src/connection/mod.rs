@@ -102,6 +102,11 @@ impl Protocol for Connection {
         self.session.as_ref().map_or(0, |session| session.subscriptions.bytes())
     }
 
+    /// A publisher would otherwise wait for its acknowledgement until its own timeout.
+    async fn drain(&mut self) {
+        self.client.server.broker.captures.flush().await;
+    }
+
     async fn close(&mut self, reason: CloseReason) -> Reply {
         let subscriber = self.session.take().filter(|session| session.subscriptions.len() > 0);
         let subscriber_name = subscriber.map(|session| session.options.name);

@@ -2,7 +2,8 @@
 //!
 //! It has at most one request of each kind in flight, so each request carries whatever has
 //! accumulated since the last one. If an update or a poll fails, or the leader changes, the link
-//! abandons both and attaches again with its whole state.
+//! attaches again with its whole state. It first waits briefly for the replies of a leader that is
+//! handing over, because the log already counts their messages as delivered.
 
 mod acks;
 mod deliveries;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use messaging::ack::AckId;
-use messaging::consumers::{LinkId, Settlement};
+use messaging::consumers::{LinkId, Settlement, TAKEOVER_MS};
 use telemetry::trace::WithContext as _;
 use tokio::time::Instant;
 
@@ -25,7 +26,7 @@ use super::ops::{PollLink, PollReply, UpdateReply};
 use super::{ConsumerId, EndReason, Lease, Shared};
 use crate::delivery::span_links;
 use crate::directory::QueueHandle;
-use crate::error::MessageError;
+use crate::error::{LogError, MessageError};
 use crate::retry::Backoff;
 use crate::route::Op;
 use crate::route::served_by::RequestScope;
@@ -39,6 +40,10 @@ const FAST_BACKOFF: Backoff = Backoff::constant_ms(20);
 const SLOW_BACKOFF: Backoff = Backoff::constant_ms(150);
 /// The number of retries after [`FAST_BACKOFF`].
 const FAST_RETRIES: usize = 100;
+/// Maximum wait for the other request after a leader has rejected one.
+const REJECTION_GRACE: Duration = Duration::from_secs(1);
+/// Maximum wait for the replies of a former leader. The link must attach within the takeover.
+const LEADER_CHANGE_GRACE: Duration = Duration::from_millis(TAKEOVER_MS / 2);
 /// Interval at which a link without work checks whether it is still needed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -50,6 +55,8 @@ pub(super) struct Link {
     mailbox: Arc<Mailbox>,
     id: LinkId,
     is_attached: bool,
+    /// Set while the link waits for its last replies before it detaches.
+    detach_at: Option<Instant>,
     consumers: BTreeMap<ConsumerId, LinkConsumer>,
     /// The unsettled messages, by message ID.
     leases: HashMap<u64, LinkLease>,
@@ -111,6 +118,7 @@ impl Link {
             queue,
             mailbox,
             is_attached: false,
+            detach_at: None,
             consumers: BTreeMap::new(),
             leases: HashMap::new(),
             next_timeout: None,
@@ -199,7 +207,9 @@ impl Link {
             Command::Settle { lease, settlement } => self.settle(lease, settlement),
             Command::Get(request) => self.changes.gets.push(request),
             Command::Flush(done) if !self.changes.is_empty() => self.changes.flushes.push(done),
-            Command::Flush(done) if self.update.is_some() => self.sent.flushes.push(done),
+            Command::Flush(done) if self.update.is_some() || !self.sent.is_empty() => {
+                self.sent.flushes.push(done)
+            }
             Command::Flush(done) => self.acks.flush(done),
         }
     }
@@ -229,6 +239,19 @@ impl Link {
     }
 
     fn start_requests(&mut self, now: Instant) {
+        let has_all_replies = self.update.is_none() && self.poll.is_none();
+        if self.detach_at.is_some_and(|time| has_all_replies || now >= time) {
+            self.detach();
+        }
+        if self.detach_at.is_none() {
+            self.start_update_and_poll(now);
+        }
+        if self.store.is_none() {
+            self.start_store(now);
+        }
+    }
+
+    fn start_update_and_poll(&mut self, now: Instant) {
         let is_in_use = !self.consumers.is_empty() || !self.leases.is_empty();
         let needs_update = !self.changes.is_empty() || is_in_use && !self.is_attached;
         if !self.backoff.is_waiting(now) && self.update.is_none() && needs_update {
@@ -238,9 +261,6 @@ impl Link {
         let is_blocked = self.changes.blocks_polls || self.sent.blocks_polls;
         if self.is_attached && self.poll.is_none() && is_in_use && !is_blocked {
             self.poll = Some(self.request(PollLink { link: self.id }, 0).untraced().boxed());
-        }
-        if self.store.is_none() {
-            self.start_store(now);
         }
     }
 
@@ -260,11 +280,13 @@ impl Link {
 
     fn next_due(&self) -> Option<Instant> {
         let store_due = if self.store.is_none() { self.acks.due() } else { None };
-        [self.backoff.not_before, self.next_timeout, store_due].into_iter().flatten().min()
+        let retry_due = self.detach_at.or(self.backoff.not_before);
+        [retry_due, self.next_timeout, store_due].into_iter().flatten().min()
     }
 
     fn is_idle(&self) -> bool {
-        self.changes.is_empty() && self.update.is_none() && self.acks.is_empty()
+        let is_updating = self.update.is_some() || self.detach_at.is_some();
+        self.changes.is_empty() && !is_updating && self.acks.is_empty()
     }
 
     /// Returns a future that resolves when the local replica, if any, sees another leadership.
@@ -281,7 +303,7 @@ impl Link {
 
     /// Abandons the requests to the former leader, which may never reply.
     fn follow_new_leader(&mut self) {
-        self.detach();
+        self.detach_within(LEADER_CHANGE_GRACE);
         self.backoff = RetryState::default();
         self.store = None;
         self.acks.retry_now();
@@ -293,14 +315,24 @@ impl Link {
         if self.backoff.failures == 0 && !error.is_retryable() {
             tracing::warn!(queue, %error, "cannot deliver to the consumers of a queue; retrying");
         }
-        self.detach();
+        self.detach_within(match error {
+            MessageError::Log(LogError::NoLeader { .. }, _) => REJECTION_GRACE,
+            _ => Duration::ZERO,
+        });
         self.backoff.fail();
         for (id, consumer) in &self.consumers {
             consumer.subscription.buffer.lock().note_idle(*id);
         }
     }
 
+    /// Detaches when the requests in flight have their replies, or after `grace`.
+    fn detach_within(&mut self, grace: Duration) {
+        let time = Instant::now() + grace;
+        self.detach_at = Some(self.detach_at.map_or(time, |earlier| earlier.min(time)));
+    }
+
     fn detach(&mut self) {
+        self.detach_at = None;
         self.is_attached = false;
         self.update = None;
         self.poll = None;

@@ -21,7 +21,9 @@ mod gate;
 mod writer;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use erased::boxed;
 use runtime::Spawn as _;
 use telemetry::metrics::Registry;
 
@@ -33,6 +35,10 @@ use gate::Gate;
 
 pub use admin::check_command;
 pub(super) use writer::CaptureWriter;
+
+/// Maximum time that a stopping broker waits for its captured messages.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The operations on captures, and the state that the publishers of this broker share.
 pub struct Captures {
@@ -61,5 +67,14 @@ impl Captures {
         let gate = Arc::new(Gate::new());
         node.tasks.spawn_until("capture_gate", node.stop.clone(), gate.clone().run(node.clone()));
         Arc::new(Self { node: node.clone(), exchanges, backlog, gate, losses })
+    }
+
+    /// Waits briefly until no captured message is pending. Call it after the drain has started.
+    #[boxed]
+    pub async fn flush(&self) {
+        let deadline = tokio::time::Instant::now() + FLUSH_TIMEOUT;
+        while self.backlog.bytes() > 0 && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(FLUSH_INTERVAL).await;
+        }
     }
 }
