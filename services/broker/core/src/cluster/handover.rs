@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{NodeId, Term};
-use erased::boxed;
 use raft_node::{Group, StateMachine};
 use runtime::Spawn as _;
 
@@ -16,7 +15,6 @@ use crate::route::Router;
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pauses the deliveries of a group, and waits until the log has them.
-#[boxed]
 pub(super) async fn pause<M: StateMachine>(route: &GroupRoute<M>, group: &Group<M>) -> Pause {
     let pause = route.deliveries.request_pause();
     let mut leadership = group.leadership();
