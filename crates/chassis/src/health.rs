@@ -10,6 +10,8 @@ use std::sync::Arc;
 use mutex::Mutex;
 use telemetry::ExportHealth;
 
+use crate::probe_waits::PendingProbes;
+
 /// The notice of a node whose spans do not reach the collector.
 pub(crate) const TRACE_EXPORT: &str = "trace_export";
 
@@ -19,6 +21,7 @@ pub struct Health {
     checks: Arc<Mutex<BTreeMap<String, RegisteredCheck>>>,
     /// The verdicts of the stall detectors. A stall overrides a check of the same name.
     stalls: Arc<Mutex<BTreeMap<&'static str, Option<String>>>>,
+    pub(crate) pending_probes: Arc<PendingProbes>,
     /// Notices that are listed only while they fail.
     transient_notices: Arc<Mutex<BTreeMap<&'static str, Probe>>>,
     /// `None` if the process has no OTLP exporter.
@@ -119,7 +122,7 @@ impl Health {
     /// Returns a handle that shares only the stalls. The probes own the service, which owns its
     /// `Progress`, so a full handle there would form a cycle and keep the WAL locked.
     pub(crate) fn without_checks(self) -> Self {
-        Self { stalls: self.stalls, ..Self::default() }
+        Self { stalls: self.stalls, pending_probes: self.pending_probes, ..Self::default() }
     }
 
     pub(crate) fn set_stall(&self, name: &'static str, reason: Option<String>) {

@@ -55,6 +55,8 @@ pub mod copy_progress;
 pub mod cors;
 pub mod deadline;
 pub mod disk_metrics;
+#[doc(hidden)]
+pub mod diversion;
 mod drain_period;
 pub mod error_formats;
 pub mod extract;
@@ -80,6 +82,8 @@ pub mod paging;
 #[doc(hidden)]
 pub mod payload;
 pub mod per_ip_limit;
+#[doc(hidden)]
+pub mod probe_waits;
 pub mod problem;
 mod process;
 pub mod progress;

@@ -44,6 +44,7 @@ use super::{App, Settings, Shutdown};
 use crate::config::LimitSettings;
 use crate::connection_log::{CloseReason, ConnectionLog};
 use crate::connection_table::Listing;
+use crate::diversion::Diversion;
 use crate::limit_overrides::is_grpc;
 use crate::proxy::ReadTimeout;
 use crate::request_info::RequestInfo;
@@ -77,6 +78,7 @@ pub(super) struct Server {
     tls: Option<Handshaker>,
     limits: LimitSettings,
     log: Arc<ConnectionLog>,
+    diversion: Option<Diversion>,
 }
 
 impl ConnectionServer for Server {
@@ -95,7 +97,7 @@ impl Server {
     pub(super) fn new(app: Arc<App>, settings: Settings, shutdown: &Shutdown) -> Self {
         let rejections = Rejections::new(&settings, MAX_HEAD_BYTES);
         let tls = Handshaker::new(&settings, shutdown);
-        let Settings { limits, log, is_proxy, .. } = settings;
+        let Settings { limits, log, is_proxy, diversion, .. } = settings;
         // `TimeoutTracker` replaces hyper's header timer, which is created for every request,
         // includes the idle time between requests, and closes the connection without a response.
         let mut http1 = http1::Builder::new();
@@ -117,7 +119,7 @@ impl Server {
         }
         let parks_http2 = limits.park_idle_http2;
         let http = Builders { http1, http2, has_pings: !is_proxy, parks_http2 };
-        Self { app, http, rejections: Arc::new(rejections), tls, limits, log }
+        Self { app, http, rejections: Arc::new(rejections), tls, limits, log, diversion }
     }
 
     /// Serves a connection until it closes, times out or is shut down, and then drops `permits`.
@@ -134,7 +136,7 @@ impl Server {
     ) -> impl Future<Output = ()> + Send + use<P> {
         let graceful = shutdown.graceful.clone();
         let abort = shutdown.abort.clone();
-        let state = Arc::new(ConnectionState::of_client(address, listing));
+        let state = Arc::new(ConnectionState::of_client(address, listing, self.diversion.clone()));
         async move {
             let socket = match &self.tls {
                 None => Either::Left(stream),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::budget::response::UnsentResponses;
 use crate::connection_log::{CloseReason, ConnectionLog};
 use crate::connection_table::Listing;
+use crate::diversion::Diversion;
 
 /// The position of an HTTP/1 connection in its request-response cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +61,20 @@ pub(super) struct ConnectionState {
     /// Behind a load balancer, this is not the peer of the socket.
     pub(super) client: Option<SocketAddr>,
     pub(super) listing: Listing,
+    diversion: Option<Diversion>,
 }
 
 impl ConnectionState {
-    pub(super) fn of_client(client: SocketAddr, listing: Listing) -> Self {
-        Self { client: Some(client), listing, ..Self::default() }
+    pub(super) fn of_client(
+        client: SocketAddr,
+        listing: Listing,
+        diversion: Option<Diversion>,
+    ) -> Self {
+        Self { client: Some(client), listing, diversion, ..Self::default() }
+    }
+
+    pub(super) fn is_diverting(&self) -> bool {
+        self.diversion.as_ref().is_some_and(Diversion::is_active)
     }
 
     pub(super) fn stage(&self) -> Stage {

@@ -46,6 +46,7 @@ use crate::clock::Clock;
 use crate::config::{LimitSettings, Purpose};
 use crate::connection_limit::ConnectionLimit;
 use crate::connection_log::ConnectionLog;
+use crate::diversion::Diversion;
 use crate::drain_period::DrainPeriod;
 use crate::layers::{FastPathService, RejectionReporter};
 use crate::request_info::RequestInfo;
@@ -128,6 +129,8 @@ pub(crate) struct Settings {
     pub(crate) tls: Option<Arc<ServerTls>>,
     /// `None` if no peer may send a PROXY protocol header.
     pub(crate) proxy_protocol: Option<Arc<ProxyProtocol>>,
+    /// `None` for the peer listener.
+    pub(crate) diversion: Option<Diversion>,
     pub(crate) log: Arc<ConnectionLog>,
     pub(crate) reporter: RejectionReporter,
     /// See [`crate::ServiceSettings::PROXY`].
@@ -145,6 +148,7 @@ impl Settings {
             clock: Clock::manual(0),
             tls: None,
             proxy_protocol: None,
+            diversion: None,
             log: crate::connection_log::ConnectionLogs::new(&registry).of_listener("listen"),
             reporter: RejectionReporter { observer: observer.into(), access_log: Arc::default() },
             is_proxy: false,

@@ -26,6 +26,7 @@ use super::connection_state::{ConnectionState, Stage};
 use super::http2::{Http2Connection, PING_INTERVAL};
 use super::response_body::ResponseBody;
 use super::socket::HttpSocket;
+use crate::diversion::DiversionGate;
 use crate::timer::with_next_poll;
 
 /// The service of one connection.
@@ -62,7 +63,7 @@ pub(super) struct Builders {
 enum Protocol<'a, S: HttpService> {
     Parked(HttpSocket, S),
     Http1(Box<http1::UpgradeableConnection<TokioIo<HttpSocket>, S>>),
-    Http2(Box<Http2Connection<'a, S>>),
+    Http2(Box<Http2Connection<'a, S>>, DiversionGate),
     /// A parked connection that is being shut down.
     Closing(HttpSocket),
     /// The connection is changing from one of the other states to another.
@@ -109,7 +110,14 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
                     }
                     self.park();
                 }
-                Protocol::Http2(connection) => return connection.poll(&mut self.may_park, cx),
+                Protocol::Http2(connection, gate) => {
+                    let is_diverted = !self.is_closing && self.state.is_diverting();
+                    if is_diverted && ready!(gate.poll_must_close(cx)) {
+                        self.close();
+                    } else {
+                        return connection.poll(&mut self.may_park, cx);
+                    }
+                }
                 Protocol::Parked(socket, _) => {
                     if ready!(socket.poll_input(cx))? {
                         self.unpark()
@@ -131,7 +139,7 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
     /// connection does not allocate its buffers for every request.
     pub(super) fn tick(&mut self, idle: Duration) {
         self.may_park = !self.is_closing;
-        if let Protocol::Http2(connection) = &mut self.protocol
+        if let Protocol::Http2(connection, _) = &mut self.protocol
             && !idle.is_zero()
         {
             connection.expect_no_input();
@@ -153,7 +161,7 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
     #[cfg(test)]
     pub(super) fn is_parked(&self) -> bool {
         match &self.protocol {
-            Protocol::Http2(connection) => connection.is_parked(),
+            Protocol::Http2(connection, _) => connection.is_parked(),
             other => matches!(other, Protocol::Parked(..)),
         }
     }
@@ -164,7 +172,7 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
         self.may_park = false;
         match &mut self.protocol {
             Protocol::Http1(connection) => Pin::new(&mut **connection).graceful_shutdown(),
-            Protocol::Http2(connection) => connection.close(),
+            Protocol::Http2(connection, _) => connection.close(),
             Protocol::Parked(..) => self.change(|socket, _| Protocol::Closing(socket)),
             Protocol::Closing(_) | Protocol::Moved => (),
         }
@@ -180,7 +188,8 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
         let state = self.state;
         self.change(|socket, service| {
             if state.stage() == Stage::Opaque {
-                Protocol::Http2(Box::new(Http2Connection::new(socket, service, builders, state)))
+                let connection = Http2Connection::new(socket, service, builders, state);
+                Protocol::Http2(Box::new(connection), DiversionGate::new(state.is_diverting()))
             } else {
                 let connection = builders.http1.serve_connection(TokioIo::new(socket), service);
                 Protocol::Http1(Box::new(connection.with_upgrades()))

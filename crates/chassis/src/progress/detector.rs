@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Cause, Progress};
+use crate::probe_waits::{Awaited, MONITOR_INTERVAL};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive timers that make up one timeout. A pause of the process, however long,
@@ -83,7 +84,8 @@ impl ProbeHistory {
 
 impl Progress {
     /// Runs `probe` once a second, forever, and reports a stall when none has passed for `timeout`.
-    /// A probe is never cancelled, so at most one is in flight.
+    /// A probe is never cancelled, so at most one is in flight. The quorum is probed more often while a
+    /// gateway monitors the node.
     pub async fn watch<F: Future<Output = Result<(), String>>>(
         self,
         cause: Cause,
@@ -94,7 +96,10 @@ impl Progress {
         self.set(cause, source, Ok(()));
         let mut history = ProbeHistory::new(cause, timeout);
         let step = timeout / STEPS;
+        let pending = &self.0.health.pending_probes;
+        let awaited = if cause == Cause::Disk { Awaited::Disk } else { Awaited::Quorum };
         loop {
+            pending.start(source, awaited);
             let mut attempt = pin!(probe());
             // Counted in timer steps and not read from a clock, so that a pause of the process adds
             // only one step.
@@ -110,6 +115,9 @@ impl Progress {
                     self.set(cause, source, Err(timeout_reason(cause, timeout)));
                 }
             };
+            pending.finish(source);
+            let is_frequent = cause == Cause::Quorum && outcome.is_ok() && pending.is_monitored();
+            let interval = if is_frequent { MONITOR_INTERVAL } else { PROBE_INTERVAL };
             // Between the two thresholds the state stays as it is, so that it does not flap.
             match outcome {
                 Ok(()) => {
@@ -125,8 +133,16 @@ impl Progress {
                     }
                 }
             }
-            tokio::time::sleep(PROBE_INTERVAL.saturating_sub(waited)).await;
+            tokio::time::sleep(interval.saturating_sub(waited)).await;
         }
+    }
+
+    /// Sets the time that a quorum probe takes on a healthy node, which is not reported to gateways.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn expect_quorum_wait(&self, wait: Duration) {
+        self.0.health.pending_probes.expect_quorum_wait(wait);
     }
 
     /// [Watches](Self::watch) a probe that resolves when the node is in contact with a majority.

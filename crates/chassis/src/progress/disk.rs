@@ -2,6 +2,7 @@
 //! the WAL. The WAL may be on another device, so the probe also checks that its queue moves.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -9,6 +10,7 @@ use storage::{Stats, Wal};
 
 use super::{Cause, Progress};
 use crate::in_place_file;
+use crate::probe_waits::{Awaited, MONITOR_INTERVAL};
 
 /// The probe's file in the data directory. It is never read.
 const FILE: &str = "disk-probe";
@@ -28,6 +30,7 @@ impl Progress {
 
     /// Like [`watch_disk`](Self::watch_disk), with `timeout` if that is longer.
     pub async fn watch_disk_within(self, timeout: Duration, data_dir: PathBuf, wal: Wal) {
+        let batches = self.clone().time_batches(wal.clone());
         let mut queue = QueueObserver::default();
         let probe = move || {
             let path = data_dir.join(FILE);
@@ -42,7 +45,25 @@ impl Progress {
                 queue_check
             }
         };
-        self.watch(Cause::Disk, timeout.max(MIN_TIMEOUT), probe).await;
+        tokio::join!(self.watch(Cause::Disk, timeout.max(MIN_TIMEOUT), probe), batches);
+    }
+
+    /// Reports the WAL's current batch to gateways as a pending probe.
+    async fn time_batches(self, wal: Wal) {
+        let source = self.0.next_source.fetch_add(1, Ordering::Relaxed);
+        let pending = &self.0.health.pending_probes;
+        let mut timed_batch = None;
+        loop {
+            let stats = if pending.is_monitored() { wal.stats() } else { Stats::default() };
+            let batch = (stats.queue_bytes > 0).then_some(stats.batches);
+            if batch.is_none() {
+                pending.finish(source);
+            } else if batch != timed_batch {
+                pending.start(source, Awaited::Disk);
+            }
+            timed_batch = batch;
+            tokio::time::sleep(MONITOR_INTERVAL).await;
+        }
     }
 }
 

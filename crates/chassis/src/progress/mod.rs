@@ -19,6 +19,7 @@ use telemetry::metrics::{Counter, Family, Gauge, Registry};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::diversion::Diversion;
 use crate::health::Health;
 use crate::problem::Problem;
 
@@ -67,6 +68,7 @@ struct Shared {
     next_source: AtomicUsize,
     draining: CancellationToken,
     health: Health,
+    diversion: Diversion,
     stalled: Family<Gauge>,
     stalls: Family<Counter>,
 }
@@ -104,6 +106,7 @@ impl Progress {
             next_source: AtomicUsize::new(1),
             draining,
             health: health.without_checks(),
+            diversion: Diversion::default(),
             stalled: metrics.gauges(
                 "node_stalled",
                 "1 while the node makes no progress and is therefore not ready, otherwise 0.",
@@ -153,6 +156,15 @@ impl Progress {
         });
     }
 
+    /// Returns the switch that sends gRPC clients to other nodes.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn diversion(&self) -> &Diversion {
+        &self.0.diversion
+    }
+
     /// Returns the current stall, if there is one.
     #[must_use]
     pub fn stall(&self) -> Option<Stall> {
@@ -181,7 +193,10 @@ impl Progress {
     }
 
     /// Resolves when the node has no stall.
-    pub(crate) fn recovered(&self) -> impl Future<Output = ()> + Send + use<> {
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn recovered(&self) -> impl Future<Output = ()> + Send + use<> {
         self.clone().until(|state| state.reasons.is_empty().then_some(()))
     }
 

@@ -80,6 +80,7 @@ impl AppBuilder {
             let tls = tls.filter(|_| endpoint.is_tls).cloned();
             let mut settings = self.listen_settings(context.listeners(), endpoint.purpose, tls);
             settings.proxy_protocol = proxy_protocol.cloned();
+            settings.diversion = Some(context.progress().diversion().clone());
             let app = match endpoint.purpose {
                 Purpose::Raw(name) => {
                     let handler = context.listeners().raw_handler(name);
@@ -144,6 +145,7 @@ impl AppBuilder {
             clock: clock.clone(),
             tls,
             proxy_protocol: None,
+            diversion: None,
             log: listeners.connection_log(purpose.listener_name()),
             reporter: RejectionReporter { observer, access_log: Arc::clone(access_log) },
             is_proxy: self.is_proxy,

@@ -259,7 +259,8 @@ async fn drain_connections(context: &Context<ServiceInfo>, tasks: &NodeTasks) {
     let drain = &context.config.base.drain;
     let connections = &tasks.listeners.connections;
     context.drain_period().announced.cancel();
-    tokio::time::sleep(Duration::from_millis(drain.delay_ms)).await;
+    let notice_period = context.health.pending_probes.notice_period();
+    tokio::time::sleep(Duration::from_millis(drain.delay_ms).max(notice_period)).await;
     shutdown_hooks::run(&context.drain_period().before).await;
     tasks.start_draining();
     let last_hooks = &context.drain_period().after;

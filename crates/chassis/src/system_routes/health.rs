@@ -11,6 +11,7 @@ use serde_json::json;
 use super::SystemRoutes;
 use crate::extract::{JsonBytes, Path, Query};
 use crate::health::{Finding, TRACE_EXPORT};
+use crate::probe_waits::MONITOR_HEADER;
 use crate::problem::Problem;
 
 /// `?verbose`, with or without a value.
@@ -41,7 +42,11 @@ pub(super) async fn readyz(
     headers: HeaderMap,
 ) -> Response {
     let listing = if options.verbose.is_some() { Listing::All } else { Listing::Failures };
-    readiness_response(&state.health.findings(), listing, &headers)
+    let mut response = readiness_response(&state.health.findings(), listing, &headers);
+    if headers.contains_key(MONITOR_HEADER) {
+        state.health.pending_probes.report().add_to(response.headers_mut());
+    }
+    response
 }
 
 /// Evaluates one check by name, as in `/readyz/leader`.

@@ -30,6 +30,7 @@ pub(crate) async fn detect(replica: ReplicaHandle, apply: ApplyActivity) {
     // The operator chooses for how long a replica may serve without its primary.
     let max_lag = Duration::from_millis(config.replication.ready_max_lag_ms);
     let timeout = max_lag.max(config.replication.quorum_timeout());
+    progress.expect_quorum_wait(Duration::from_millis(config.replication.heartbeat_ms));
     let primary = progress.clone().watch(Cause::Quorum, timeout, || gets_fresher(view.clone()));
     let engine = watch_engine(&replica.shared, apply);
     let majority = watch_majority(&replica.shared);
