@@ -1,6 +1,7 @@
 //! The consumer that executes asynchronous calls and delivers callbacks, whichever gateway stored
 //! them.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use runtime::Spawn as _;
 use serde_json::value::{RawValue, to_raw_value};
 use telemetry::trace::{ActiveSpan, InSpan as _, Span, TraceContext, WithContext as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::broker::{Attributes, Message};
@@ -30,7 +32,9 @@ const MAX_RUNNING: usize = 32;
 const STARTUP_DELAY: Duration = Duration::from_secs(10);
 /// Poll interval while the queue does not exist.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Delay after a failed receive.
+/// Time for which a result or an extension is retried. It ends before the ack deadline.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delay after a failed broker request.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Interval between extensions of a running call's ack deadline. It is well below the deadline.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
@@ -198,7 +202,7 @@ impl AsyncCalls {
     ) -> Result<Box<RawValue>, Problem> {
         let own = to_raw_value(&reply.envelope).map_err(|error| Problem::internal(&error))?;
         let message = Message { id, attributes, body: own.get().to_owned().into() };
-        let existing = self.send_once(RESULTS, &message).await?;
+        let existing = retry_while_unavailable(|| self.send_once(RESULTS, &message)).await?;
         Ok(existing.and_then(|found| found.message.data).unwrap_or(own))
     }
 
@@ -224,18 +228,36 @@ impl AsyncCalls {
         delivery: &Delivery,
         run: impl Future<Output = T>,
     ) -> T {
-        let mut run = std::pin::pin!(run);
+        // Concurrent, so that an extension that waits for the broker does not suspend the call.
+        tokio::select! {
+            done = run => done,
+            never = self.extend_deadline(delivery) => match never {},
+        }
+    }
+
+    async fn extend_deadline(&self, delivery: &Delivery) -> Infallible {
         loop {
-            tokio::select! {
-                done = &mut run => return done,
-                () = tokio::time::sleep(EXTEND_INTERVAL) => {
-                    if let Err(problem) = self.broker.settle(CALLS, "extend", &delivery.ack_id).await {
-                        let detail = problem.details().detail.clone();
-                        tracing::debug!(detail, "cannot extend the ack deadline of an asynchronous call");
-                    }
-                }
+            tokio::time::sleep(EXTEND_INTERVAL).await;
+            let extend = || self.broker.settle(CALLS, "extend", &delivery.ack_id);
+            if let Err(problem) = retry_while_unavailable(extend).await {
+                let detail = problem.details().detail.clone();
+                tracing::debug!(detail, "cannot extend the ack deadline of an asynchronous call");
             }
         }
+    }
+}
+
+/// Retries an idempotent broker request whose failure would make the broker redeliver a call that has run.
+async fn retry_while_unavailable<T, F: Future<Output = Result<T, Problem>>>(
+    request: impl Fn() -> F,
+) -> Result<T, Problem> {
+    let deadline = Instant::now() + FAILOVER_TIMEOUT;
+    loop {
+        match request().await {
+            Err(problem) if problem.details().status >= 500 && Instant::now() < deadline => (),
+            result => return result,
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
