@@ -53,7 +53,7 @@ use crate::upstream::exposure::Audience;
 use crate::upstream::health_check::{self, HealthCheck};
 use crate::upstream::pool::Tasks;
 use crate::upstream::static_endpoints::StaticEndpoints;
-use crate::upstream::{UpstreamSettings, Upstreams};
+use crate::upstream::{UpstreamSettings, Upstreams, node_monitor};
 
 /// Runs `quartet-gateway` with the arguments and environment of this process.
 #[must_use]
@@ -199,6 +199,9 @@ async fn maintain_upstreams(
     for service in SERVICES {
         let reader = discovery::operations::run(gateway.clone(), service);
         tasks.spawn_until("read_operations", stop.clone(), reader);
+        let gateway = gateway.clone();
+        let monitor = async move { node_monitor::run(gateway.upstreams(), service).await };
+        tasks.spawn_until("monitor_nodes", stop.clone(), monitor);
     }
     let gateway = gateway.clone();
     let checking = async move { health_check::run(gateway.upstreams()).await };

@@ -30,8 +30,7 @@ use crate::call::attribution::{self, Attribution};
 use crate::call::error_span::record_error_response;
 use crate::call::large_claims::{RequestForm, send_with_fallback};
 use crate::call::response_body::{Exchange, Peeked, ResponseBody};
-use crate::call::upgrade;
-use crate::call::{AttemptResult, Call};
+use crate::call::{AttemptResult, Call, abandon, upgrade};
 use crate::limits::route_limits::ClientCaused;
 use crate::message::headers::{text, to_client};
 use crate::message::request_body::{InboundError, OutboundBody};
@@ -57,6 +56,11 @@ const SLOW_ATTEMPT: Duration = Duration::from_millis(250);
 /// The response headers of an attempt, with the connection that delivers the body.
 pub(super) type SendResult = Result<(Response<Incoming>, Connection), AttemptError>;
 
+/// Response extension: a starting node has rejected the request before any handler, so it can go to
+/// another node whatever its method.
+#[derive(Clone, Copy)]
+pub(super) struct NotProcessed;
+
 /// The reason why an attempt got no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AttemptError {
@@ -78,6 +82,8 @@ pub(crate) enum AttemptError {
     Lost { endpoint: String, source: hyper::Error },
     #[error("{endpoint} did not respond within {after:?}")]
     Timeout { endpoint: String, after: Duration, sent: bool, is_hang: bool },
+    #[error("{endpoint} was ejected: {reason}")]
+    Abandoned { endpoint: String, reason: &'static str, sent: bool },
     #[error("{endpoint} switched to a protocol that the client did not request")]
     UnexpectedUpgrade { endpoint: String },
     #[error("{endpoint} has no authentication and relies on being on loopback")]
@@ -95,10 +101,12 @@ impl AttemptError {
             Self::Checkout { .. }
             | Self::NotSent { .. }
             | Self::Refused { .. }
+            | Self::Abandoned { sent: false, .. }
             | Self::Timeout { sent: false, .. } => Failure::NotSent,
-            Self::Lost { .. } | Self::Unverified { .. } | Self::Timeout { sent: true, .. } => {
-                Failure::NoResponse
-            }
+            Self::Lost { .. }
+            | Self::Unverified { .. }
+            | Self::Abandoned { sent: true, .. }
+            | Self::Timeout { sent: true, .. } => Failure::NoResponse,
             Self::Pick(_)
             | Self::Client(_)
             | Self::DeadlineExpired
@@ -122,6 +130,7 @@ impl AttemptError {
             | Self::Refused { source, .. }
             | Self::Lost { source, .. } => chain(source),
             Self::Timeout { after, .. } => format!("no response within {after:.0?}"),
+            Self::Abandoned { reason, .. } => (*reason).to_owned(),
             Self::Unverified { source, .. } => source.to_string(),
             Self::NotExposed { .. } => "no authentication".to_owned(),
             Self::UnexpectedUpgrade { .. } => "unexpected protocol switch".to_owned(),
@@ -148,7 +157,7 @@ impl AttemptError {
             Self::Checkout { .. } => "connect_failed",
             Self::Refused { .. } => "refused",
             Self::NotSent { .. } | Self::Lost { .. } => "connection_lost",
-            Self::Timeout { .. } => "timeout",
+            Self::Timeout { .. } | Self::Abandoned { .. } => "timeout",
             Self::UnexpectedUpgrade { .. } => "wrong_protocol",
             Self::NotExposed { .. } | Self::Unverified { .. } => "not_exposed",
             Self::ShuttingDown { .. } => "shutting_down",
@@ -185,7 +194,9 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attem
                 start,
                 &sent
             )));
-            match without_timer((start + remaining).into(), sending.as_mut()).await {
+            let untimed =
+                if call.plan.is_service { remaining.min(abandon::MIN_WAIT) } else { remaining };
+            match without_timer((start + untimed).into(), sending.as_mut()).await {
                 Some(outcome) => outcome,
                 None => Box::pin(with_timer(call, &pick, start, &sent, sending)).await,
             }
@@ -239,7 +250,7 @@ fn conclude(
     }))
 }
 
-/// Waits for an attempt until its deadline, or until the drain period of a shutdown has expired.
+/// Waits for an attempt until its deadline, the ejection of its node, or the end of the drain period.
 async fn with_timer<T>(
     call: &Call,
     pick: &Pick,
@@ -266,8 +277,16 @@ async fn with_timer<T>(
             }
         }
     };
-    let outcome = call.plan.drain.expired().run_until_cancelled(timed).await;
-    outcome.unwrap_or_else(|| Err(AttemptError::ShuttingDown { sent: sent.load(Relaxed) }))
+    tokio::select! {
+        biased;
+        outcome = call.plan.drain.expired().run_until_cancelled(timed) => {
+            outcome.unwrap_or_else(|| Err(AttemptError::ShuttingDown { sent: sent.load(Relaxed) }))
+        }
+        reason = Box::pin(abandon::due(call, &pick.endpoint, start)) => {
+            let endpoint = pick.endpoint.key.address.authority.clone();
+            Err(AttemptError::Abandoned { endpoint, reason, sent: sent.load(Relaxed) })
+        }
+    }
 }
 
 /// Returns the error for an attempt that started at `start` and has reached its deadline.
@@ -562,6 +581,7 @@ fn finish_attempt(
     let (mut head, body) = response.into_parts();
     if call.plan.is_service && status.is_success() {
         pick.endpoint.value.record_node_header(&head.headers);
+        pick.endpoint.value.node_health.record_response();
     }
     let attribution = Attribution::of_response(call, start, status, &head.headers);
     attribution.record(call, pick, || describe(status, &head.headers));
@@ -569,7 +589,13 @@ fn finish_attempt(
         head.extensions.insert(ClientCaused);
     }
     if status == StatusCode::SERVICE_UNAVAILABLE {
-        head.headers.remove(NODE_STATE);
+        let is_starting = head.headers.remove(NODE_STATE).is_some();
+        if is_starting
+            && call.plan.is_service
+            && call.upstream.has_other_than(&exchange.endpoint.key)
+        {
+            head.extensions.insert(NotProcessed);
+        }
     }
     to_client(&mut head.headers);
     head.version = Version::HTTP_11;

@@ -107,6 +107,8 @@ impl Attribution {
                 Self::Unrelated
             }
             AttemptError::Timeout { .. } => Self::CutShort,
+            // The monitor restores the node sooner than a breaker would.
+            AttemptError::Abandoned { .. } => Self::Penalize { retry_after: None },
             // Servers close the connection of an upload that is too slow or too large.
             AttemptError::Lost { .. } if upload.is_incomplete => {
                 if upload.is_slow(start) {

@@ -9,6 +9,7 @@
 //! [`attribution`] decides whether a failure counts against the endpoint. The response streams back
 //! through [`response_body`], or becomes a tunnel in [`upgrade`].
 
+mod abandon;
 mod attempt;
 mod attempt_span;
 mod attribution;
@@ -33,7 +34,7 @@ use resilience::retry::{self, BodyState, Decision, Failure, Repeat, Stop};
 use resilience::{Clock, SystemClock, system_random};
 
 pub(crate) use self::attempt::AttemptError;
-use self::attempt::attempt;
+use self::attempt::{NotProcessed, attempt};
 use self::attempt_span::AttemptKind;
 pub(crate) use self::attempt_span::UrlTemplate;
 use self::timeouts::Timeouts;
@@ -205,7 +206,8 @@ pub(crate) async fn call(call: &Call, metrics: &Metrics) -> Result<Response<BoxB
             }
         };
         let endpoint = Arc::clone(&pick.endpoint);
-        drop(last.take());
+        // An abandoned write may still be applied, so the rejection of its retry is not the outcome.
+        last = last.filter(|last| is_abandoned(last) && !call.head.method.is_safe());
         let retries = kind.number();
         let result = match retries {
             0 if may_hedge(call) => Box::pin(hedged(call, pick, metrics)).await,
@@ -217,9 +219,16 @@ pub(crate) async fn call(call: &Call, metrics: &Metrics) -> Result<Response<BoxB
         };
         outcome_unknown |= may_have_executed(failure);
         metrics.attempt_failed(call.upstream.name(), &call.upstream.calls);
+        let was_abandoned = is_abandoned(&result);
+        let result = last.take().map_or(result, |abandoned| *abandoned);
+        if was_abandoned && !abandon::may_resend(call) {
+            not_retried(call.upstream.name(), Stop::NotRepeatable);
+            return finish(call, result, outcome_unknown);
+        }
         let latency = endpoint.latency(SystemClock.now());
-        // A request that was never sent adds no load when it goes to another endpoint.
-        let is_free = failure == Failure::NotSent && call.upstream.has_other_than(&endpoint.key);
+        // A request that was never sent, or only to an ejected node, adds no load to the service.
+        let is_free = (failure == Failure::NotSent || was_abandoned)
+            && call.upstream.has_other_than(&endpoint.key);
         let wait = match decide(call, failure, retries, &endpoint.key, latency) {
             Decision::RetryAfter(wait) if is_free || call.upstream.budget().try_take() => wait,
             Decision::RetryAfter(_) => {
@@ -236,6 +245,11 @@ pub(crate) async fn call(call: &Call, metrics: &Metrics) -> Result<Response<BoxB
         tokio::time::sleep(wait).await;
         kind = AttemptKind::Retry { number: retries + 1, cause: failure };
     }
+}
+
+/// Returns true if an ejected node may still execute the attempt.
+const fn is_abandoned(result: &AttemptResult) -> bool {
+    matches!(result, Err(AttemptError::Abandoned { sent: true, .. }))
 }
 
 /// Chooses the endpoint of the next attempt, and counts a failover.
@@ -292,6 +306,12 @@ async fn hedged(call: &Call, pick: Pick, metrics: &Metrics) -> AttemptResult {
 /// Classifies a failed attempt. Returns `None` if its response is final.
 fn failure_of(result: &AttemptResult) -> Option<Failure> {
     match result {
+        Ok(response)
+            if response.status() == StatusCode::SERVICE_UNAVAILABLE
+                && response.extensions().get::<NotProcessed>().is_some() =>
+        {
+            Some(Failure::NotSent)
+        }
         Ok(response) => grpc::failure(response.headers())
             .or_else(|| Failure::from_response(response.status(), response.headers())),
         Err(error) => Some(error.failure()),

@@ -10,18 +10,21 @@ use std::task::{Context, Poll, ready};
 
 use api::problem::Code;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use resilience::{Clock, SystemClock};
 use telemetry::trace::{ActiveSpan, PROBLEM_CODE};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::CancellationToken;
 
 use crate::call::Call;
 use crate::message::body::{BoxBody, BoxError, IdleTimeout, ResetWithoutError, Stalled, boxed};
 use crate::message::headers::strip_hop_by_hop;
 use crate::message::request_body::RequestBody;
 use crate::spans;
+use crate::upstream::node_monitor::RequestKind;
 use crate::upstream::pool::Connection;
 use crate::upstream::{Endpoint, InFlight};
 
@@ -90,15 +93,21 @@ impl ResponseBody {
         this
     }
 
-    /// Boxes the body. `draining` ends an event stream, whose client then resumes on another
-    /// gateway with its `Last-Event-ID`.
+    /// Boxes the body. `draining` is set for an event stream, which ends when the gateway drains or its
+    /// node stops responding. The client then resumes with its `Last-Event-ID`.
     pub(crate) fn into_body(self, draining: Option<CancellationToken>) -> BoxBody {
-        match draining {
-            Some(draining) => {
-                boxed(DrainableBody { inner: self, draining: Box::pin(draining.cancelled_owned()) })
+        let (Some(draining), Some(exchange)) = (draining, &self.exchange) else {
+            return boxed(self);
+        };
+        let endpoint = Arc::clone(&exchange.endpoint);
+        let end = Box::pin(
+            async move {
+                let failed = endpoint.value.node_health.failed(RequestKind::Waiting);
+                draining.run_until_cancelled(failed).await;
             }
-            None => boxed(self),
-        }
+            .fuse(),
+        );
+        boxed(ResumableBody { inner: self, end })
     }
 
     fn finish(&mut self) {
@@ -195,13 +204,13 @@ fn has_advanced(request: &RequestBody, Stalled(idle): Stalled) -> bool {
     request.upload().last_data.is_some_and(|last| SystemClock.now() < last + idle)
 }
 
-/// An event stream that ends when the gateway drains.
-struct DrainableBody {
+/// An event stream that the gateway may end early.
+struct ResumableBody {
     inner: ResponseBody,
-    draining: Pin<Box<WaitForCancellationFutureOwned>>,
+    end: BoxFuture<'static, ()>,
 }
 
-impl Body for DrainableBody {
+impl Body for ResumableBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -210,7 +219,7 @@ impl Body for DrainableBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match Pin::new(&mut self.inner).poll_frame(cx) {
-            Poll::Pending => self.draining.as_mut().poll(cx).map(|()| None),
+            Poll::Pending => self.end.as_mut().poll(cx).map(|()| None),
             frame => frame,
         }
     }

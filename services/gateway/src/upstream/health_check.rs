@@ -113,7 +113,9 @@ impl HealthCheck {
         let mut request = background_request(path, AGENT)?;
         request.headers_mut().extend(self.headers.clone());
         let Some(service) = self.grpc_service.clone() else {
-            let status = fetch(pool, address, request, MAX_BODY_BYTES).await?.status();
+            let response = fetch(pool, address, request, MAX_BODY_BYTES).await?;
+            endpoint.value.record_node_header(response.headers());
+            let status = response.status();
             return match &self.statuses[..] {
                 [] if status.is_success() || status.is_redirection() => Ok(()),
                 listed if listed.contains(&status.as_u16()) => Ok(()),

@@ -58,7 +58,30 @@ pub(super) fn is_serving(endpoint: &Endpoint) -> bool {
 
 /// Keeps traffic from an endpoint that has yet to pass its check, while another one is healthy.
 pub(super) fn start_warming(endpoint: &Endpoint) {
-    endpoint.set_warming(endpoint.value.health.warms_up);
+    if endpoint.value.health.warms_up {
+        endpoint.set_warming(true);
+    }
+}
+
+fn finish_warming(endpoint: &Endpoint) {
+    if endpoint.value.health.warms_up {
+        endpoint.set_warming(false);
+    }
+}
+
+/// Keeps traffic from a Quartet node while another one is healthy. Such a node never warms up, so the node
+/// monitor owns that flag. Unlike a failed check, it is not subject to the panic threshold.
+pub(super) fn eject_node(endpoint: &Endpoint) {
+    endpoint.set_warming(true);
+}
+
+/// Reverts [`eject_node`]. A check that has failed meanwhile becomes due, because in a rolling restart the
+/// next node is about to stop.
+pub(super) fn restore_node(endpoint: &Endpoint) {
+    endpoint.set_warming(false);
+    if !endpoint.is_healthy() {
+        endpoint.value.health.progress.lock().next_check = None;
+    }
 }
 
 /// Sets the endpoint's check. The results of a different check are forgotten.
@@ -70,7 +93,7 @@ pub(super) fn set_check(endpoint: &Endpoint, check: Option<&Arc<HealthCheck>>) {
     // An endpoint whose check was removed could otherwise never recover.
     if check.is_none() {
         endpoint.set_healthy(true);
-        endpoint.set_warming(false);
+        finish_warming(endpoint);
     }
 }
 
@@ -109,7 +132,7 @@ pub(super) fn record(
         progress.has_passed = true;
         progress.consecutive_failures = 0;
         endpoint.set_healthy(true);
-        endpoint.set_warming(false);
+        finish_warming(endpoint);
         return if was_healthy { Transition::None } else { Transition::Restored };
     };
     progress.consecutive_failures = progress.consecutive_failures.saturating_add(1);

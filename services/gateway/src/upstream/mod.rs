@@ -12,6 +12,7 @@ pub(crate) mod fetch;
 mod header_capacity;
 pub(crate) mod health_check;
 mod health_state;
+pub(crate) mod node_monitor;
 pub(crate) mod pool;
 pub(crate) mod static_endpoints;
 
@@ -43,6 +44,7 @@ use self::exposure::ExposureGuard;
 use self::header_capacity::HeaderCapacity;
 use self::health_check::HealthCheck;
 use self::health_state::{HealthState, is_serving};
+use self::node_monitor::NodeHealth;
 use self::pool::dial::Dialer;
 use self::pool::trust::Trust;
 use self::pool::{Pool, PoolConfig, Tasks};
@@ -105,6 +107,7 @@ pub(crate) struct EndpointData {
     failures: AtomicU64,
     last_failure: Mutex<Option<String>>,
     health: HealthState,
+    pub node_health: NodeHealth,
     /// A response of the endpoint has shown that it is a Quartet node.
     has_named_node: AtomicBool,
     pub truncations: Truncations,
@@ -126,6 +129,7 @@ impl EndpointData {
             failures: AtomicU64::new(0),
             last_failure: Mutex::new(None),
             health: HealthState::new(&upstream.name),
+            node_health: NodeHealth::default(),
             has_named_node: AtomicBool::new(false),
         }
     }
@@ -472,7 +476,7 @@ fn view(
     };
     let health = match breaker {
         BreakerState::Closed | BreakerState::Recovering
-            if ejected_for.is_none() && endpoint.is_healthy() =>
+            if ejected_for.is_none() && endpoint.is_healthy() && !data.node_health.is_ejected() =>
         {
             EndpointHealth::Healthy
         }

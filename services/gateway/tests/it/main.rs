@@ -34,6 +34,7 @@ mod jwt;
 mod memory_budget;
 mod metrics;
 mod new_endpoints;
+mod node_monitor;
 mod operations;
 mod outcomes;
 mod passthrough;
