@@ -178,6 +178,9 @@ async fn authorize_route(app: &App, parts: &Parts) -> Result<(), Problem> {
     if is_left_to_handler || PUBLIC_ROUTES.contains(&path) {
         return Ok(());
     }
+    if PER_KEY_ROUTES.contains(&path) && is_authorized_without_store(parts, path) {
+        return Ok(());
+    }
     let store = coordinator.snapshot().await?;
     if PER_KEY_ROUTES.contains(&path) {
         coordinator.user(&store)?;
@@ -185,6 +188,15 @@ async fn authorize_route(app: &App, parts: &Parts) -> Result<(), Problem> {
         coordinator.may_administer(&store)?;
     }
     Ok(())
+}
+
+/// Returns true if the handler can authorize a request without a linearizable read before it. The permissions
+/// of a token from the tokens file are not in the store. Only the keys of a lease are, and a write that uses
+/// the lease needs permission for all of them.
+fn is_authorized_without_store(parts: &Parts, path: &str) -> bool {
+    let bearer = chassis::Caller::of(&parts.extensions);
+    let is_plain_key = path == api::coordinator::KEY && parts.uri.query().is_none();
+    bearer.is_known() && (parts.method.is_safe() || is_plain_key || granted(&bearer).is_root)
 }
 
 #[cfg(test)]

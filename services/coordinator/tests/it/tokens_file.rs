@@ -6,6 +6,7 @@ use chassis::testing::token_entry;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
+use crate::cluster_fixture::{Node, bootstrap, status_of};
 use crate::server::{Response, Server};
 
 async fn start() -> (Server, NamedTempFile) {
@@ -48,6 +49,21 @@ async fn enable_users(server: &Server, users: &[&str]) {
 
 fn b64(text: &str) -> String {
     STANDARD.encode(text)
+}
+
+#[test]
+fn serializable_read_with_token_needs_no_quorum() {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), token_entry("reader", "roles = ['read']")).unwrap();
+    simulator::test(async |world| {
+        let mut nodes = ["a", "b", "c"].map(|name| Node::simulated(&world, name));
+        nodes[0].config.auth.tokens_file = file.path().to_str().unwrap().to_owned();
+        let [a, mut b, mut c] = Box::pin(bootstrap(nodes)).await;
+        b.abort().await;
+        c.abort().await;
+        let read = a.get("/v1/kv?prefix=app&consistency=serializable").bearer_auth("reader");
+        assert_eq!(status_of(read).await, 200);
+    });
 }
 
 #[tokio::test]
