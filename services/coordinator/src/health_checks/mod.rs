@@ -109,11 +109,18 @@ async fn check_isolated(coordinator: Coordinator, prober: Arc<Prober>, mut probe
 
 /// Runs one probe and stores its result if that changes the health.
 async fn check(coordinator: &Coordinator, prober: &Prober, probe: &mut Probe) {
-    probe.history.record(Box::pin(prober.probe(&probe.target)).await);
-    let written = match probe.history.update_for(&probe.target) {
-        None => return,
-        Some(Update::Native(_)) => write_native(coordinator, probe).await,
-        Some(Update::Consul { id, status, output }) => {
+    let term = coordinator.term();
+    let Some(result) = Box::pin(prober.probe_unless_paused(&probe.target)).await else { return };
+    probe.history.record(result);
+    let Some(update) = probe.history.update_for(&probe.target) else { return };
+    // The probes of a partitioned leader fail too. Forwarded to its successor, their results would end the
+    // sessions of healthy instances.
+    if coordinator.barrier().await.is_err() || !coordinator.leads() || coordinator.term() != term {
+        return;
+    }
+    let written = match update {
+        Update::Native(_) => write_native(coordinator, probe).await,
+        Update::Consul { id, status, output } => {
             let source = UpdateSource::Probe(Box::new((*probe.target.definition).clone()));
             let update = CheckUpdate { id, status, output, source };
             let update = match probe.target.node.clone() {

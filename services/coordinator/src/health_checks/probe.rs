@@ -22,6 +22,8 @@ use crate::store::consul::{Endpoint, TlsOptions};
 
 /// The IPv6 address of the instance metadata service on AWS. Other clouds use link-local addresses.
 const AWS_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
+/// A timeout that fires later than this shows that the process was paused.
+const MAX_TIMER_DELAY: Duration = Duration::from_millis(500);
 
 /// The reason why a probe failed. A native instance shows the text to every reader, so it quotes
 /// neither the URL nor the response.
@@ -87,9 +89,17 @@ impl Prober {
         Self { verified: Arc::new(trust), unverified: Arc::new(TlsConfig::unverified()) }
     }
 
-    pub(super) async fn probe(&self, target: &Target) -> ProbeResult {
+    /// Returns `None` for a failure that a pause of this process may have caused.
+    pub(super) async fn probe_unless_paused(&self, target: &Target) -> Option<ProbeResult> {
         // Wait before the timeout starts: a local shortage is not a failure of the instance.
         Priority::External.available().await;
+        let started = Instant::now();
+        let result = self.probe(target).await;
+        let was_paused = started.elapsed() > target.timeout() + MAX_TIMER_DELAY;
+        (result.outcome.is_ok() || !was_paused).then_some(result)
+    }
+
+    async fn probe(&self, target: &Target) -> ProbeResult {
         let TlsOptions { skips_verification, server_name } = &target.definition.tls;
         let endpoint = &target.definition.endpoint;
         let timeout = target.timeout();
