@@ -66,6 +66,8 @@ pub(crate) struct Settings {
     pub force_bump_revision: u64,
     /// Interval of the progress notifications for idle etcd watches that request them.
     pub watch_progress_interval_ms: u64,
+    /// Send etcd and DNS clients to the other members while this one is partitioned from them.
+    pub divert_clients: bool,
     /// PEM file with the CA certificates that health checks trust in addition to the system's.
     pub check_ca_file: String,
     /// The Consul-compatible API and DNS.
@@ -213,6 +215,7 @@ impl Default for Settings {
             cluster: Cluster::default(),
             force_bump_revision: 1_000_000_000,
             watch_progress_interval_ms: 600_000,
+            divert_clients: true,
             check_ca_file: String::new(),
             consul: ConsulSettings::default(),
         }

@@ -113,6 +113,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let dns = DnsSockets::bind(&config.consul).await?;
 
     let clock = StoreClock::new(context.clock.clone());
+    cluster::stalls::skip_pauses(&context, &clock);
     let serve_peers = |raft| context.peers.open(handlers::peers::router(raft));
     let member = Member::open(&context, &clock, serve_peers).await?;
     let Member { local, group, shared_store, is_standalone } = member.clone();
@@ -143,6 +144,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let jobs = Jobs::new(&context);
     let check = cluster::readiness::register(&context, &local.groups, &coordinator);
     maintenance::start(&jobs, &coordinator, config, leader_init, check);
+    cluster::minority::watch(&context, &local.groups, &coordinator);
     cluster::copies::observe(&context, &jobs, &local.groups);
     jobs.spawn("repair", |_| local.groups.clone().repair());
     chassis::scrub::spawn(&context, &jobs, config.scrub, Arc::new(local.groups.clone()));

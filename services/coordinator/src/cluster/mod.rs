@@ -5,6 +5,7 @@ mod commit_hint;
 pub(crate) mod copies;
 mod force_new_cluster;
 pub(crate) mod member;
+pub(crate) mod minority;
 pub(crate) mod readiness;
 pub(crate) mod redundancy;
 pub(crate) mod stalls;

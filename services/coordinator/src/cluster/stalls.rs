@@ -8,10 +8,15 @@ use raft_node::{Group, Groups};
 use runtime::Spawn as _;
 
 use crate::config::Settings;
+use crate::coordinator::Coordinator;
 use crate::state_machine::StoreMachine;
+use crate::state_machine::clock::StoreClock;
 
 /// The disk's timeout in election timeouts, if that exceeds the default.
 const DISK_ELECTIONS: u32 = 3;
+/// Election timeouts for which a pause counts against leases. Followers that run have then replaced the leader,
+/// so their clocks do not get ahead of its clock.
+const PAUSE_ELECTIONS: u32 = 2;
 
 /// Starts the disk and quorum probes, and isolates the node while its disk is stalled.
 pub(super) fn watch(context: &Context<Settings>, groups: Groups, group: Group<StoreMachine>) {
@@ -35,21 +40,46 @@ pub(super) fn watch(context: &Context<Settings>, groups: Groups, group: Group<St
     });
 }
 
-/// The stalls that end one stream or wait. As in etcd and Consul, a request that does not require a
-/// leader outlasts a loss of the quorum. A stalled disk ends every request.
+/// Stops the store's clock during a long pause of the process, in which no client can renew its lease.
+pub(crate) fn skip_pauses(context: &Context<Settings>, clock: &StoreClock) {
+    let election_timeout = Duration::from_millis(context.config.cluster.members.election_ms);
+    let skipping = clock.clone().skip_pauses(election_timeout * PAUSE_ELECTIONS);
+    context.tasks.spawn_until("skip_pauses", context.stop.clone(), skipping);
+}
+
+/// The state of the cluster that a stream or wait depends on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Requirement {
+    Leader,
+    /// As in etcd, the request outlasts an outage of the cluster. It ends if the other members may have
+    /// changes that this one misses.
+    NewestState,
+    /// The client has requested a stale read.
+    LocalState,
+}
+
+/// The stalls that end one stream or wait. A stalled disk ends every request.
 #[derive(Clone, Debug)]
 pub(crate) struct StallSignal {
     pub(crate) progress: Progress,
-    pub(crate) requires_leader: bool,
+    pub(crate) coordinator: Coordinator,
+    pub(crate) requirement: Requirement,
 }
 
 impl StallSignal {
     /// Resolves when the request must end.
     pub(crate) async fn raised(self) {
-        if self.requires_leader {
-            self.progress.stalled().await;
-        } else {
-            self.progress.stalled_by(Cause::Disk).await;
+        match self.requirement {
+            Requirement::Leader => drop(self.progress.stalled().await),
+            Requirement::NewestState => {
+                // A stream polls this often, so it waits for only one signal until the node stalls.
+                self.progress.stalled().await;
+                tokio::select! {
+                    () = self.progress.stalled_by(Cause::Disk) => (),
+                    () = Box::pin(self.coordinator.entered_minority()) => (),
+                }
+            }
+            Requirement::LocalState => self.progress.stalled_by(Cause::Disk).await,
         }
     }
 }

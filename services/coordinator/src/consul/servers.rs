@@ -105,11 +105,13 @@ impl Servers {
         Self { coordinator, groups, clock, state: Mutex::default() }
     }
 
-    /// Returns the members as this member knows them.
+    /// Returns the members as this member knows them. In the minority it lists itself as failed and the
+    /// others as alive, so that clients do not conclude that it is the only server left.
     pub(crate) async fn list(&self) -> Result<Vec<Server>, Failure> {
         let status = self.coordinator.status().await?;
         let (_, membership) = &status.settled;
         let own = self.groups.node();
+        let is_in_minority = self.coordinator.is_in_minority();
         let reachability = &mut self.state.lock().reachability;
         reachability.retain(|node, _| membership.info.contains_key(node));
         let describe = |node: NodeId| {
@@ -120,7 +122,11 @@ impl Servers {
             let host = first_host(&[std::slice::from_ref(&peer_url), &client_urls].concat());
             client_urls.push(peer_url);
             let current = Reachability {
-                is_reachable: node == own || self.groups.is_connected(node),
+                is_reachable: if is_in_minority {
+                    node != own
+                } else {
+                    node == own || self.groups.is_connected(node)
+                },
                 since_ms: self.clock.unix_ms(),
             };
             let recorded = reachability.entry(node).or_insert(current);
@@ -140,7 +146,7 @@ impl Servers {
                 host,
                 port,
                 client_host: first_host(&client_urls),
-                is_leader: status.leader == Some(node),
+                is_leader: status.leader == Some(node) && !is_in_minority,
                 is_voter: membership.is_voter(node),
                 is_reachable: recorded.is_reachable,
                 stable_since_ms: recorded.since_ms,

@@ -67,6 +67,7 @@ struct Inner {
     capacity: Capacity,
     metrics: Metrics,
     used_tokens: mpsc::Sender<TokenDigest>,
+    is_in_minority: watch::Sender<bool>,
 }
 
 impl Coordinator {
@@ -89,6 +90,7 @@ impl Coordinator {
             capacity,
             metrics,
             used_tokens,
+            is_in_minority: watch::Sender::new(false),
         };
         (Self { inner: Arc::new(inner), subject: Subject::Node }, used)
     }
@@ -215,7 +217,7 @@ impl Coordinator {
 
     /// Waits until this node has applied every write that any member has acknowledged.
     pub(crate) async fn barrier(&self) -> Result<(), Failure> {
-        if self.is_lagging() {
+        if self.is_lagging() || self.is_in_minority() {
             return Err(Failure::NoLeader);
         }
         Ok(self.inner.group.barrier().await?)
@@ -225,6 +227,25 @@ impl Coordinator {
     /// linearizable reads. Clients then use another member instead of waiting for the catch-up.
     pub(crate) fn is_lagging(&self) -> bool {
         self.inner.group.lag().is_some_and(|lag| lag >= MAX_LAG)
+    }
+
+    /// Returns true if this member is stalled while the others [may have a quorum](crate::cluster::minority).
+    /// It then reports no leader, and rejects writes and linearizable reads without waiting for one.
+    pub(crate) fn is_in_minority(&self) -> bool {
+        *self.inner.is_in_minority.borrow()
+    }
+
+    pub(crate) fn set_minority(&self, is_in_minority: bool) {
+        if self.is_in_minority() != is_in_minority {
+            self.inner.is_in_minority.send_replace(is_in_minority);
+        }
+    }
+
+    /// Resolves when this member is in the minority.
+    pub(crate) async fn entered_minority(&self) {
+        // Cannot fail, because `self` owns the sender.
+        let _ =
+            self.inner.is_in_minority.subscribe().wait_for(|is_in_minority| *is_in_minority).await;
     }
 
     /// Returns this node's state without contacting the leader (a serializable read). It includes
@@ -315,12 +336,15 @@ impl Coordinator {
     /// Returns the member ID of the leader, or 0 if none is known.
     #[must_use]
     pub fn leader(&self) -> u64 {
+        if self.is_in_minority() {
+            return 0;
+        }
         self.inner.group.leadership().borrow().leader.map_or(0, |node| node.0)
     }
 
     /// Returns true if this node knows a leader.
     pub(crate) fn has_leader(&self) -> bool {
-        self.inner.group.leadership().borrow().leader.is_some()
+        self.inner.group.leadership().borrow().leader.is_some() && !self.is_in_minority()
     }
 
     /// Returns the Raft status: role, membership and log positions.
@@ -567,7 +591,9 @@ impl Coordinator {
         let group = &self.inner.group;
         let proposed = std::pin::pin!(async {
             match space {
-                _ if self.is_lagging() => Err(ProposeError::NotLeader { leader: None }),
+                _ if self.is_lagging() || self.is_in_minority() => {
+                    Err(ProposeError::NotLeader { leader: None })
+                }
                 SpaceUse::Frees => group.propose_freeing(encoded).await,
                 SpaceUse::Grows if !self.has_disk_space() => Err(ProposeError::DiskFull),
                 SpaceUse::Grows | SpaceUse::Little => group.propose(encoded).await,

@@ -67,7 +67,7 @@ use utoipa::OpenApi as _;
 use crate::authn::{Authenticator, TokenLifetime};
 use crate::backup::Backups;
 use crate::cluster::member::Member;
-use crate::cluster::stalls::StallSignal;
+use crate::cluster::stalls::{Requirement, StallSignal};
 use crate::config::Settings;
 use crate::coordinator::Coordinator;
 use crate::error::Failure;
@@ -75,6 +75,7 @@ use crate::locks::wait_queue::WaitQueue;
 use crate::state_machine::GROUP;
 use crate::store::{KeyRange, Lease, Snapshot, Store, Subject};
 use crate::watch::cache::WatchCache;
+use crate::watch::large_events::LargeEvents;
 use caller::Authenticated;
 use event_cache::EventCache;
 use host_cors::Access;
@@ -121,6 +122,7 @@ struct Inner {
     election_timeout: Duration,
     grpc_metrics: etcd::GrpcMetrics,
     watch_cache: Arc<WatchCache>,
+    large_events: Arc<LargeEvents>,
     backups: Backups,
     /// Encoded events for `/v1/watch`.
     sse_events: Arc<EventCache<sse::Encoded>>,
@@ -164,6 +166,7 @@ impl App {
             election_timeout: Duration::from_millis(context.config.cluster.members.election_ms),
             grpc_metrics: etcd::grpc_metrics(&context.metrics),
             watch_cache: Arc::default(),
+            large_events: Arc::default(),
             backups: Backups::default(),
             sse_events: Arc::default(),
             etcd_events: EventCache::default(),
@@ -224,7 +227,13 @@ impl App {
     }
 
     fn stall_signal(&self) -> StallSignal {
-        StallSignal { progress: self.progress().clone(), requires_leader: self.requires_leader }
+        let requirement =
+            if self.requires_leader { Requirement::Leader } else { Requirement::NewestState };
+        StallSignal {
+            progress: self.progress().clone(),
+            coordinator: self.coordinator.clone(),
+            requirement,
+        }
     }
 
     fn draining(&self) -> &CancellationToken {

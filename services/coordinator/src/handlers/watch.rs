@@ -23,6 +23,7 @@ use crate::store::{
     self, Denied, HistoryCompacted, KeyRange, Record, Revision, Store, WatchFilter,
 };
 use crate::watch::cache::{CachedReader, Encoding, WatchSpec};
+use crate::watch::large_events::{Format, is_large};
 use crate::watch::watcher::{Reader, WatchUpdate, Watcher};
 
 /// Minimum time between bookmarks, which report the store's progress to an idle watch.
@@ -162,7 +163,7 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> SseWatch<E>
         keep: impl Fn(&Record) -> bool,
     ) -> Response {
         let Self { spec, encode } = self;
-        let encode_one = encode.clone();
+        let encode_one = chunk_encoder(app, spec.encoding.clone(), encode.clone());
         let encode = move |events: &[store::Event]| encode_revisions(events, &encode);
         let reader =
             CachedReader { cache: Arc::clone(app.watch_cache()), spec: Arc::new(spec), encode };
@@ -176,10 +177,28 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> SseWatch<E>
     }
 }
 
+/// Returns the function that encodes a single event, given whether it completes its revision.
+fn chunk_encoder<E: Fn(&store::Event) -> Option<Event> + Send>(
+    app: &App,
+    encoding: Encoding,
+    encode: E,
+) -> impl Fn(&store::Event, bool) -> Option<Chunk> + Send + use<E> {
+    let cache = Arc::clone(&app.inner.large_events);
+    move |event, completes| {
+        if !is_large(event) {
+            return with_id(&encode, event, completes).map(Chunk::from);
+        }
+        let format = Format::Sse { encoding: encoding.clone(), has_id: completes };
+        let write = || sse::written(with_id(&encode, event, completes));
+        let written = cache.get(format, std::slice::from_ref(event), &write);
+        (!written.is_empty()).then_some(Chunk::Written(written))
+    }
+}
+
 /// Converts the updates of a watcher into SSE chunks.
 fn chunks<R: Reader<Chunk = Bytes> + Send>(
     watcher: Watcher<R>,
-    encode: impl Fn(&store::Event) -> Option<Event> + Send,
+    encode: impl Fn(&store::Event, bool) -> Option<Chunk> + Send,
 ) -> impl Stream<Item = Chunk> + Send {
     futures_util::stream::unfold(Some((watcher, encode)), async |state| {
         let (mut watcher, encode) = state?;
@@ -187,8 +206,8 @@ fn chunks<R: Reader<Chunk = Bytes> + Send>(
             match watcher.next().await? {
                 WatchUpdate::Encoded(bytes) => break (Chunk::Written(bytes), false),
                 WatchUpdate::Change { event, completes } => {
-                    let Some(encoded) = with_id(&encode, &event, completes) else { continue };
-                    break (encoded.into(), false);
+                    let Some(chunk) = encode(&event, completes) else { continue };
+                    break (chunk, false);
                 }
                 WatchUpdate::Bookmark(revision) => break (bookmark(revision).into(), false),
                 WatchUpdate::Compacted(oldest) => break (compacted(oldest).into(), true),

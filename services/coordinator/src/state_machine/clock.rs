@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Instant;
+use std::time::Duration;
 
 use chassis::clock::Clock;
 
+use super::running_time::RunningTime;
 use crate::store::{Command, EntryTime};
 
-/// Milliseconds since the store was created, excluding time without a leader.
+/// Milliseconds since the store was created, excluding time without a leader and long pauses of the leader.
 ///
 /// The clock is stopped until the log has a timestamp or this node becomes the leader. It then
 /// advances with the monotonic clock and catches up with the timestamps in the log. It is therefore
@@ -24,8 +25,8 @@ pub(crate) struct StoreClock(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     clock: Clock,
-    start: Instant,
-    /// The estimated store time at `start`. It is negative if the store was created later.
+    running: RunningTime,
+    /// The estimated store time at the start of `running`. It is negative if the store was created later.
     start_ms: AtomicI64,
 }
 
@@ -35,7 +36,7 @@ const STOPPED: i64 = i64::MIN;
 impl StoreClock {
     pub(crate) fn new(clock: Clock) -> Self {
         let start_ms = AtomicI64::new(STOPPED);
-        Self(Arc::new(Inner { start: clock.now(), start_ms, clock }))
+        Self(Arc::new(Inner { running: RunningTime::new(clock.clone()), start_ms, clock }))
     }
 
     /// Advances the clock to at least a logged timestamp. 0 means that there is none.
@@ -72,16 +73,18 @@ impl StoreClock {
         self.0.clock.unix_ms()
     }
 
+    /// Counts at most `max_gap` of each pause of the process. It never returns.
+    pub(crate) async fn skip_pauses(self, max_gap: Duration) {
+        self.0.running.skip_pauses(max_gap).await;
+    }
+
     fn elapsed_ms(&self) -> i64 {
-        let elapsed = self.0.clock.now().saturating_duration_since(self.0.start);
-        i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX >> 1)
+        self.0.running.elapsed_ms()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

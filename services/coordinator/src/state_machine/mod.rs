@@ -9,6 +9,7 @@ pub(crate) mod freed;
 pub(crate) mod pins;
 pub(crate) mod recent_history;
 pub(crate) mod removals;
+mod running_time;
 
 use std::io::{self, Read};
 use std::sync::Arc;

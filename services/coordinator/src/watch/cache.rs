@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mutex::Mutex;
 
+use super::large_events::is_large;
 use crate::store::{
     Batch, BatchLimit, Event, HistoryCompacted, Position, Record, Revision, Store, WatchFilter,
 };
@@ -60,7 +61,7 @@ pub(crate) enum Encoding {
 pub(crate) enum Read<R> {
     /// The encoded events before the revision `next`. `last` is the revision of the last event.
     Encoded { chunk: R, last: Revision, next: Revision },
-    /// No events, or too many for one chunk. The next read starts at the position.
+    /// No events, too many for one chunk, or a large one. The next read starts at the position.
     Batch(Batch, Position),
 }
 
@@ -125,7 +126,8 @@ impl WatchCache {
             return Ok(Read::Batch(batch, end));
         };
         let is_split = is_resumed || end.is_inside_revision();
-        if is_split || batch.bytes > MAX_BATCH_BYTES || batch.events.len() > MAX_BATCH_EVENTS {
+        let is_too_long = batch.bytes > MAX_BATCH_BYTES || batch.events.len() > MAX_BATCH_EVENTS;
+        if is_split || is_too_long || batch.events.iter().any(is_large) {
             return Ok(Read::Batch(batch, end));
         }
         // Encode without the lock: two watchers may duplicate the work, but neither blocks the

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use testkit::eventually;
 
-use crate::cluster_fixture::{send, status_of, three_nodes};
+use crate::cluster_fixture::{Node, send, status_of, three_nodes};
 use crate::server::Server;
 
 /// The time that the only lease has left according to the log, from which a restart continues.
@@ -30,6 +30,28 @@ async fn lease_expires_across_repeated_restarts() {
     }
     server.clock.advance(Duration::from_secs(1));
     server.until(&path, |response| response.status == 404).await;
+}
+
+/// Pauses all `nodes` for three times the TTL of a lease.
+async fn assert_lease_outlasts_pause(nodes: &[Node]) {
+    let path = format!("/v1/leases/{}", nodes[0].grant(10).await);
+    nodes.iter().for_each(|node| node.machine().pause());
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    nodes.iter().for_each(|node| node.machine().resume());
+    nodes[0].put("k").await;
+    assert_eq!(status_of(nodes[0].post(&format!("{path}/keepalive"), &json!({}))).await, 200);
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    assert_eq!(status_of(nodes[0].get(&path)).await, 404);
+}
+
+#[test]
+fn lease_outlasts_pause_of_single_node_or_whole_cluster() {
+    simulator::test(async |world| {
+        let mut single = Node::simulated(&world, "single");
+        single.start().await;
+        assert_lease_outlasts_pause(std::slice::from_ref(&single)).await;
+        assert_lease_outlasts_pause(&three_nodes(&world).await).await;
+    });
 }
 
 #[test]

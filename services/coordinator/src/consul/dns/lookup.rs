@@ -18,6 +18,7 @@ use super::targets::{Target, TargetSet};
 use crate::consul::view::{CatalogView, ServiceEntry};
 use crate::consul::{Agent, Consul, ConsulSettings, SERVER_SERVICE, stale_snapshot};
 use crate::coordinator::Coordinator;
+use crate::store::Snapshot;
 use crate::store::consul::{Health, Weights};
 
 /// The time for one node of another datacenter, and for the whole lookup. Resolvers wait 5 seconds.
@@ -92,7 +93,7 @@ impl Lookup {
             }
             _ => Vec::new(),
         };
-        let store = stale_snapshot(&self.coordinator).await.map_err(|_| ResponseCode::ServFail)?;
+        let store = self.local_state().await?;
         let build = || {
             let entries = CatalogView::new(self.agent(), &store, &servers).service(name);
             let tagged = entries.iter().filter(|entry| tag.is_none_or(|tag| entry.has_tag(tag)));
@@ -104,6 +105,13 @@ impl Lookup {
         }
         let selector = Selector { service: name.to_owned(), tag: tag.map(str::to_owned) };
         Ok(self.cache.get_or_build(selector, Version::of(name, &store, self.agent()), build))
+    }
+
+    async fn local_state(&self) -> Result<Snapshot, ResponseCode> {
+        if self.coordinator.is_in_minority() {
+            return Err(ResponseCode::ServFail);
+        }
+        stale_snapshot(&self.coordinator).await.map_err(|_| ResponseCode::ServFail)
     }
 
     /// Returns the address of a node.
@@ -119,7 +127,7 @@ impl Lookup {
             let found: Option<RemoteNodeServices> = self.fetch(datacenter, &path).await?;
             return Ok(found.map(|found| found.node.address));
         }
-        let store = stale_snapshot(&self.coordinator).await.map_err(|_| ResponseCode::ServFail)?;
+        let store = self.local_state().await?;
         let found =
             CatalogView::new(self.agent(), &store, &[]).node(&self.agent().stored_name(name));
         Ok(found.map(|entry| entry.node.definition.address.clone()))

@@ -1,6 +1,7 @@
 //! The DNS server for `consul.dns_domain`. It is authoritative for that domain and never recurses.
 //!
-//! It reads this member's state without contacting the leader, so it also works without a quorum.
+//! It reads this member's state without contacting the leader, so it also works without a quorum. A member
+//! in the [minority](crate::cluster::minority) responds with SERVFAIL, so that resolvers use another one.
 
 mod listener;
 mod lookup;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::call::Call;
 use super::error::failed;
 use super::params::Params;
-use crate::cluster::stalls::StallSignal;
+use crate::cluster::stalls::{Requirement, StallSignal};
 use crate::consul::{Scope, duration, index_floor};
 use crate::error::Failure;
 use crate::metrics::WaitingGauge;
@@ -139,7 +139,8 @@ impl Call {
         }
         let coordinator = self.app.coordinator();
         let is_stale = self.params.is_stale()?;
-        let stall = StallSignal { requires_leader: !is_stale, ..self.app.stall_signal() };
+        let requirement = if is_stale { Requirement::LocalState } else { Requirement::Leader };
+        let stall = StallSignal { requirement, ..self.app.stall_signal() };
         let mut waiter = RangeWaiter::new(coordinator.subscriber());
         let _consumption = self.consumer.poll("consul", self.watched_resource(scope));
         let _waiting = WaitingGauge::new(&self.consul.blocking_queries);

@@ -1,21 +1,35 @@
 //! etcd's `hasleader` metadata, which its Go client sends for `WithRequireLeader`.
 //!
 //! As in etcd, a request that carries it fails on a node without a leader, and its stream ends only
-//! after several election timeouts. Streams without it stay open, unless the disk is stalled.
+//! after several election timeouts. Streams without it stay open, unless the disk is stalled or the member
+//! is in the [minority](crate::cluster::minority).
 
 use axum::extract::FromRequestParts;
-use axum::http::HeaderName;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
-use futures_util::Stream;
+use chassis::progress::Cause;
+use futures_util::{Stream, TryStreamExt as _};
 
 use super::super::caller::actor;
 use super::super::{App, quorum_loss};
-use super::error::{self, EtcdError};
+use super::error::{self, EtcdError, GrpcCode};
 use super::protocol::Protocol;
 
 const GRPC_HEADER: HeaderName = HeaderName::from_static("hasleader");
 const JSON_HEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
+
+/// Replaces `no leader` for a gRPC call that another member can serve. etcd's Go client closes a watch after
+/// `no leader`, and retries a write only after this text, which means that nothing was executed
+/// (`isSafeRetryMutableRPC`).
+pub(super) const USE_OTHER_MEMBER: EtcdError =
+    EtcdError::new(GrpcCode::Unavailable, "there is no connection available");
+
+/// Returns true if [`USE_OTHER_MEMBER`] applies to a gRPC call that starts now.
+pub(super) fn is_diverted(app: &App, headers: &HeaderMap) -> bool {
+    app.progress().diversion().is_active()
+        && headers.get(GRPC_HEADER).is_none_or(|value| value != "true")
+}
 
 /// Extractor that yields the [`App`] acting for the client of an etcd request. It enforces
 /// `hasleader` but authorizes nothing; the handler must do that.
@@ -56,5 +70,12 @@ pub(super) fn guard<S: Stream<Item = Result<Bytes, EtcdError>> + Send + 'static>
     app: &App,
     messages: S,
 ) -> impl Stream<Item = Result<Bytes, EtcdError>> + Send + use<S> {
-    quorum_loss::interrupt(messages, app.stall_signal().raised(), || Err(error::NO_LEADER))
+    let resumes = app.protocol == Protocol::Grpc && !app.requires_leader;
+    let messages =
+        quorum_loss::interrupt(messages, app.stall_signal().raised(), || Err(error::NO_LEADER));
+    let progress = app.progress().clone();
+    messages.map_err(move |error| {
+        let is_diverted = progress.diversion().is_active() || progress.is_stalled_by(Cause::Disk);
+        if resumes && is_diverted && error == error::NO_LEADER { USE_OTHER_MEMBER } else { error }
+    })
 }

@@ -54,6 +54,9 @@ pub(super) async fn watch(
     consumer: HttpConsumer,
     request: Request,
 ) -> Result<Response, EtcdError> {
+    if app.coordinator().is_in_minority() {
+        return Err(error::NO_LEADER);
+    }
     let mut requests = RequestStream::of(request, &app);
     let first = requests.first::<WatchRequest>(&app).await?;
     let mut watches = WatchStream::new(app.clone(), requests, consumer);

@@ -13,6 +13,7 @@ use super::watch_message;
 use crate::state_machine::recent_history::HistoryReader;
 use crate::store::{Event, HistoryCompacted, KeyRange, Position, Revision, Store, WatchFilter};
 use crate::watch::cache::{Encoding, Read, WatchSpec, read_batch};
+use crate::watch::large_events::Format;
 
 /// With `fragment`, messages are split at about this size.
 const FRAGMENT_BYTES: usize = 1 << 20;
@@ -149,13 +150,16 @@ impl Watcher {
             return Ok(Vec::new());
         }
         if !self.fragment {
+            if !start.is_inside_revision() && !self.is_inside_revision() {
+                return Ok(self.shared_message(app, store, events, false));
+            }
             return Ok(vec![self.message_part(app, store, events, start)?]);
         }
         let parts = split(events, FRAGMENT_BYTES);
         let last = parts.len() - 1;
         let continues = |at| at < last || self.is_inside_revision();
-        let encode = |(at, events)| self.encode_message(app, store, events, continues(at));
-        Ok(parts.into_iter().enumerate().map(encode).collect())
+        let encode = |(at, events)| self.shared_message(app, store, events, continues(at));
+        Ok(parts.into_iter().enumerate().flat_map(encode).collect())
     }
 
     /// Without `fragment`, a revision is one message. If it is read in several batches, each
@@ -202,6 +206,25 @@ impl Watcher {
             next = end;
         }
         Ok(bytes)
+    }
+
+    /// Returns the parts of a large message, whose events share their memory with other watchers.
+    fn shared_message(
+        &self,
+        app: &App,
+        store: &Store,
+        events: &[Event],
+        fragment: bool,
+    ) -> Vec<Bytes> {
+        let cache = &app.inner.large_events;
+        if app.protocol == Protocol::Json {
+            let format = Format::Json { watch_id: self.id, fragment };
+            let encode = || self.encode_message(app, store, events, fragment);
+            return vec![cache.get(format, events, &encode)];
+        }
+        let encoded = cache.get(Format::Protobuf, events, &|| watch_message::grpc_events(events));
+        let head = WatchResponse { fragment, ..self.message(app, store) };
+        vec![watch_message::grpc_start(&head, &[], encoded.len()), encoded]
     }
 
     fn encode_message(&self, app: &App, store: &Store, events: &[Event], fragment: bool) -> Bytes {

@@ -1,12 +1,15 @@
 //! The DNS server.
 
+use chassis::progress::Cause;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, Record, RecordType};
 use serde_json::json;
+use testkit::{eventually, free_port};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
 use super::Consul;
+use crate::cluster_fixture::{Node, bootstrap};
 
 fn query(name: &str, kind: RecordType, edns_bytes: Option<u16>) -> Vec<u8> {
     let mut message = Message::new(7, MessageType::Query, OpCode::Query);
@@ -49,6 +52,31 @@ pub(super) fn data(records: &[Record]) -> Vec<String> {
     let mut data: Vec<_> = records.iter().map(|record| record.data.to_string()).collect();
     data.sort();
     data
+}
+
+#[tokio::test]
+async fn stalled_member_responds_with_servfail_unless_no_quorum_can_exist() {
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut nodes = ["a", "b", "c"].map(Node::new);
+    let settings = json!({ "consul": { "dns_listen": [address] } });
+    nodes[0].options.extensions = nodes[0].options.extensions.clone().with_service(&settings);
+    let [mut a, mut b, mut c] = Box::pin(bootstrap(nodes)).await;
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let code = async || {
+        let query = query("consul.service.consul.", RecordType::A, None);
+        socket.send_to(&query, &address).await.unwrap();
+        let mut buffer = [0; 512];
+        let len = socket.recv(&mut buffer).await.unwrap();
+        Message::from_vec(&buffer[..len]).unwrap().metadata.response_code
+    };
+    assert_eq!(code().await, ResponseCode::NoError);
+
+    a.progress().report(Cause::Quorum, Err("partitioned".into()));
+    eventually("the query fails", async || code().await == ResponseCode::ServFail).await;
+    b.abort().await;
+    c.abort().await;
+    eventually("the name resolves", async || code().await == ResponseCode::NoError).await;
+    a.abort().await;
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use reqwest::Client;
 use serde_json::{Value, json};
-use simulator::World;
+use simulator::{Link, World};
 use testkit::eventually;
 
 use super::{each, index};
@@ -81,6 +81,24 @@ fn members_report_failures_and_staleness() {
         assert_eq!(a.get("kv/k?max_stale=1h").await.status, 200);
         let rejected = a.get("kv/k?max_stale=1s").await;
         assert_eq!((rejected.status, rejected.text()), (500, "No cluster leader"));
+    });
+}
+
+#[test]
+fn partitioned_member_lists_other_servers_and_serves_only_stale_reads() {
+    simulator::test(async |world| {
+        let [a, b, c] = start_three(&world).await;
+        a.put("kv/k", "v").await;
+        for other in [&b, &c] {
+            world.set_link(a.0.machine(), other.0.machine(), Link::CUT);
+        }
+        let lists_others = |passing: &Value| each(passing, "/Service/ID") == ["b", "c"];
+        a.until("health/service/consul?passing&stale", lists_others).await;
+        assert_eq!(a.get("status/leader").await.json(), "");
+        let rejected = a.get("catalog/services").await;
+        assert_eq!((rejected.status, rejected.text()), (500, "No cluster leader"));
+        let stale = a.get("kv/k?stale").await;
+        assert_eq!((stale.status, stale.header("x-consul-knownleader")), (200, "false"));
     });
 }
 

@@ -2,6 +2,8 @@
 
 mod bad_input;
 mod calls;
+mod fan_out;
+mod minority;
 mod streams;
 
 use std::fmt::Debug;

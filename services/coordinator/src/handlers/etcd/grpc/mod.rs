@@ -34,7 +34,8 @@ use telemetry::trace::{self, Value};
 
 use super::super::App;
 use super::EtcdError;
-use super::error::{INVALID_AUTH_TOKEN, PERMISSION_DENIED, USER_EMPTY};
+use super::error::{INVALID_AUTH_TOKEN, NO_LEADER, PERMISSION_DENIED, USER_EMPTY};
+use super::require_leader::{self, USE_OTHER_MEMBER};
 
 /// Serves a handler as a gRPC method: checks the protocol, and turns its error into a status.
 #[derive(Clone)]
@@ -59,7 +60,12 @@ impl<H: Handler<T, App>, T> Handler<T, App> for GrpcMethod<H> {
             }
             let is_lock_or_election = request.uri().path().starts_with("/v3");
             let call = app.inner.grpc_metrics.start(request.uri().path());
-            let response = with_status(self.0.call(request, app).await, is_lock_or_election);
+            let is_diverted = require_leader::is_diverted(&app, request.headers());
+            let mut response = self.0.call(request, app).await;
+            if is_diverted && response.extensions().get() == Some(&NO_LEADER) {
+                response.extensions_mut().insert(USE_OTHER_MEMBER);
+            }
+            let response = with_status(response, is_lock_or_election);
             match call {
                 Some(call) => call.finish_with(response),
                 None => response,
