@@ -5,10 +5,11 @@ use std::sync::Arc;
 use super::{Raft, Role};
 use crate::effect::Effect;
 use crate::entry::{Entry, EntryKind};
-use crate::ids::{Index, NodeId};
+use crate::ids::{GroupId, Index, NodeId};
 use crate::membership::{Change, ChangeError, Membership};
 use crate::message::{Message, TimeoutNow};
 use crate::mutants::{self, Mutant};
+use crate::send_budget::SendBudgets;
 
 /// A membership with the index of the entry or snapshot that holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -243,7 +244,8 @@ impl Raft {
     /// the followers, and TimeoutNow to the most up-to-date voter.
     fn retire(&mut self) {
         self.flush_persist();
-        self.flush_appends();
+        // This leader gets no later turn, so it ignores the budgets.
+        self.flush_appends(&mut SendBudgets::default().of(GroupId(0)));
         let Role::Leader(leader) = &self.role else { return };
         let successor = leader
             .peers
