@@ -282,15 +282,19 @@ impl Driver {
             }
             self.handle_inputs(inputs.drain(..));
             self.dispatch_pending();
-            self.step_down_if_needed();
-            let now = Instant::now();
-            self.step_down_if_link_is_slow(now);
-            self.compact_deferred(now);
-            self.fail_leaderless_proposals(now);
-            self.update_gauges(now);
-            self.refresh_copies(now);
+            self.run_periodic_checks();
             self.flush();
         }
+    }
+
+    fn run_periodic_checks(&mut self) {
+        self.step_down_if_needed();
+        let now = Instant::now();
+        self.step_down_if_link_is_slow(now);
+        self.compact_deferred(now);
+        self.fail_leaderless_proposals(now);
+        self.update_gauges(now);
+        self.refresh_copies(now);
     }
 
     /// Returns true for a proposal of a client that has the node to itself, so that no other is about to
