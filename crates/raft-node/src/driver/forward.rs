@@ -26,8 +26,8 @@ use crate::transport::{Forward, ForwardOutcome, ForwardReply};
 
 /// Maximum number of forwarded proposals in flight.
 const IN_FLIGHT_MAX: usize = 16 << 10;
-/// Maximum wait for the replies of a former leader.
-const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum wait for the replies of a former leader, whose link may be slow.
+const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Forwards {
     /// The newest ID. It starts at a random value in each incarnation.
