@@ -90,7 +90,6 @@ pub use error::{CommandError, Failure};
 use limits::Capacity;
 use maintenance::leader_init::LeaderInit;
 use metrics::Metrics;
-use state_machine::clock::StoreClock;
 use subscriptions::Subscriptions;
 use watch::notify::Publisher;
 
@@ -112,8 +111,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     handlers::register_conventions(&context);
     let dns = DnsSockets::bind(&config.consul).await?;
 
-    let clock = StoreClock::new(context.clock.clone());
-    cluster::stalls::skip_pauses(&context, &clock);
+    let clock = cluster::stalls::store_clock(&context);
     let serve_peers = |raft| context.peers.open(handlers::peers::router(raft));
     let member = Member::open(&context, &clock, serve_peers).await?;
     let Member { local, group, shared_store, is_standalone } = member.clone();

@@ -40,11 +40,13 @@ pub(super) fn watch(context: &Context<Settings>, groups: Groups, group: Group<St
     });
 }
 
-/// Stops the store's clock during a long pause of the process, in which no client can renew its lease.
-pub(crate) fn skip_pauses(context: &Context<Settings>, clock: &StoreClock) {
+/// Creates the store's clock. It stops during a long pause, in which no client can renew its lease.
+pub(crate) fn store_clock(context: &Context<Settings>) -> StoreClock {
+    let clock = StoreClock::new(context.clock.clone());
     let election_timeout = Duration::from_millis(context.config.cluster.members.election_ms);
     let skipping = clock.clone().skip_pauses(election_timeout * PAUSE_ELECTIONS);
     context.tasks.spawn_until("skip_pauses", context.stop.clone(), skipping);
+    clock
 }
 
 /// The state of the cluster that a stream or wait depends on.
