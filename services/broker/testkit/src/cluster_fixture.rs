@@ -145,6 +145,13 @@ impl Cluster {
         }
     }
 
+    /// Cuts the links between one broker and the others. Clients still reach it.
+    pub fn isolate(&self, node: usize) {
+        let mut others: Vec<_> = self.nodes.iter().map(|node| node.machine().clone()).collect();
+        let isolated = others.remove(node);
+        self.world().set_links(&isolated, &others, Link::CUT);
+    }
+
     pub async fn stop(mut self) {
         for node in self.nodes.iter_mut().filter(|node| node.is_running()) {
             node.stop().await;

@@ -34,6 +34,15 @@ impl ClusterAdmin {
         node == self.node.id() || view.is_up && !self.router.peers.is_unresponsive(node)
     }
 
+    /// Returns true if a majority of the brokers may be running out of this broker's reach. It has
+    /// contact with those in `linked`, even if they fail their probes.
+    pub fn is_isolated(&self, linked: &[NodeId]) -> bool {
+        let others = self.router.other_brokers();
+        let unlinked = others.iter().filter(|node| !linked.contains(node));
+        let suspected = unlinked.filter(|node| self.router.is_suspected(**node));
+        2 * suspected.count() > others.len() + 1
+    }
+
     /// Reserves a member slot for a broker that joins later.
     #[boxed]
     pub async fn add_broker(

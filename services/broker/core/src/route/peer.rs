@@ -214,6 +214,10 @@ impl Peers {
         peers.get(&node)?.probe.kafka_listeners().get(name).cloned()
     }
 
+    pub(super) fn probe(&self, node: NodeId) -> Option<Arc<PeerProbe>> {
+        Some(self.peers.lock().get(&node)?.probe.clone())
+    }
+
     /// Returns the name and probe of every other broker.
     pub(super) fn probes(&self, me: NodeId) -> Vec<(Arc<str>, Arc<PeerProbe>)> {
         let peers = self.peers.lock();

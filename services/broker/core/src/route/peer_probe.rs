@@ -4,8 +4,13 @@
 //! therefore requests the time from each peer that it waits for, periodically and on a separate
 //! connection. If a peer does not respond within an election timeout, it counts as unresponsive,
 //! and its long polls move to another replica. One small request serves all waiters.
+//!
+//! A peer whose address refuses connections has stopped, and has lost its clients. Any other
+//! unresponsive peer is *suspected*: it may be paused, slow or partitioned, and still have them.
 
 use std::collections::BTreeSet;
+use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,6 +25,7 @@ use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
 use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::Router;
 use crate::directory::NamedKafkaAddresses;
@@ -35,6 +41,9 @@ const MAX_BYTES: usize = 64 << 10;
 pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum round-trip time of a response that is used to compare clocks.
 const MAX_ROUND_TRIP_MS: u64 = 500;
+/// The time for which the cluster keeps the temporary queues and the replies of a suspected broker's
+/// clients. It equals RabbitMQ's default of `net_ticktime`.
+pub(crate) const SUSPICION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The response to a probe.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,6 +78,8 @@ pub(super) struct PeerProbe {
     client: Option<Client>,
     /// True while the peer does not respond. Requests that wait for the peer subscribe to this.
     has_failed: watch::Sender<bool>,
+    /// The last time at which it was suspected, unless it has stopped since.
+    suspected_at: Mutex<Option<Instant>>,
     /// Its clocks, while it is reachable.
     clocks: Mutex<Option<Clocks>>,
     /// `None` while it does not respond, so that a failed broker blocks no send.
@@ -82,9 +93,14 @@ pub(super) struct PeerProbe {
 
 impl PeerProbe {
     pub(super) fn new(url: &Url, trust: &Arc<TlsConfig>) -> Self {
+        let mut config = super::wire::client_config(trust, MAX_BYTES);
+        // An open circuit breaker would hide how the peer fails, and that it has returned.
+        config.breaker.consecutive_failures = u32::MAX;
+        config.breaker.min_volume = u32::MAX;
         Self {
-            client: super::wire::client(url, trust, MAX_BYTES),
+            client: Client::new(config, [url.clone()]).ok(),
             has_failed: watch::Sender::new(false),
+            suspected_at: Mutex::default(),
             clocks: Mutex::default(),
             exhausted_memory: Mutex::default(),
             is_impaired: AtomicBool::new(false),
@@ -138,7 +154,11 @@ impl PeerProbe {
         let (responded, response) = match call.send().untraced().await {
             Ok(reply) => (true, serde_json::from_slice::<TimeResponse>(&reply.body).ok()),
             // An error response, from an older or starting broker, still proves liveness.
-            Err(error) => (error.status.is_some(), None),
+            Err(error) if error.status.is_some() => (true, None),
+            Err(error) => {
+                *self.suspected_at.lock() = (!is_refused(&error)).then(Instant::now);
+                (false, None)
+            }
         };
         *self.exhausted_memory.lock() =
             response.as_ref().and_then(|response| response.exhausted_memory);
@@ -168,14 +188,20 @@ impl PeerProbe {
     }
 }
 
+fn is_refused(error: &(dyn Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    let mut io_errors = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    io_errors.any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
 /// Probes the peers periodically.
 pub(crate) async fn run(router: Arc<Router>) {
     let timeout = router.election_timeout;
-    let mut last_full_round = tokio::time::Instant::now();
+    let mut last_full_round = Instant::now();
     loop {
         let is_full_round = last_full_round.elapsed() >= IDLE_INTERVAL;
         if is_full_round {
-            last_full_round = tokio::time::Instant::now();
+            last_full_round = Instant::now();
         }
         let probes = router.peers.probes(router.node.id());
         let due = probes.iter().filter(|(_, probe)| is_full_round || probe.is_watched());
@@ -188,6 +214,30 @@ pub(crate) async fn run(router: Arc<Router>) {
 }
 
 impl Router {
+    /// Returns true if a broker does not respond, but may still be running.
+    pub(crate) fn is_suspected(&self, node: NodeId) -> bool {
+        let probe = self.peers.probe(node);
+        probe.is_some_and(|probe| probe.is_unresponsive() && probe.suspected_at.lock().is_some())
+    }
+
+    /// Returns true if a broker refuses connections, or was removed.
+    pub(crate) fn has_stopped(&self, node: NodeId) -> bool {
+        let probe = self.peers.probe(node);
+        probe.is_none_or(|probe| probe.is_unresponsive() && probe.suspected_at.lock().is_none())
+    }
+
+    /// Returns true if a broker was suspected within the last `period`, and has not stopped since.
+    pub(crate) fn was_suspected(&self, node: NodeId, period: Duration) -> bool {
+        let suspected_at = self.peers.probe(node).and_then(|probe| *probe.suspected_at.lock());
+        suspected_at.is_some_and(|time| time.elapsed() < period) || self.is_suspected(node)
+    }
+
+    pub(crate) fn other_brokers(&self) -> Vec<NodeId> {
+        let mut nodes = self.peers.nodes();
+        nodes.retain(|node| *node != self.node.id());
+        nodes
+    }
+
     /// Returns this broker and the peers that it reaches. A probe can time out on a saturated link, so an
     /// open Raft stream counts too.
     pub(crate) fn reachable_brokers(&self) -> BTreeSet<NodeId> {

@@ -40,6 +40,10 @@ const BREAKER_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates an HTTP client for the peer listener at `url`.
 pub(super) fn client(url: &Url, trust: &Arc<TlsConfig>, max_reply_bytes: usize) -> Option<Client> {
+    Client::new(client_config(trust, max_reply_bytes), [url.clone()]).ok()
+}
+
+pub(super) fn client_config(trust: &Arc<TlsConfig>, max_reply_bytes: usize) -> Config {
     let user_agent = concat!("quartet-broker/", env!("CARGO_PKG_VERSION"));
     // A restarted broker can lead immediately, and no other one can then take its calls.
     let breaker = resilience::breaker::Config {
@@ -49,14 +53,7 @@ pub(super) fn client(url: &Url, trust: &Arc<TlsConfig>, max_reply_bytes: usize) 
         ramp: Duration::ZERO,
         ..Config::default().breaker
     };
-    let config = Config {
-        max_reply_bytes,
-        breaker,
-        user_agent,
-        trust: Arc::clone(trust),
-        ..Config::default()
-    };
-    Client::new(config, [url.clone()]).ok()
+    Config { max_reply_bytes, breaker, user_agent, trust: Arc::clone(trust), ..Config::default() }
 }
 
 pub(crate) fn encode(header: &Header, op: &impl Serialize) -> Vec<u8> {
