@@ -91,6 +91,11 @@ impl Members {
         records
     }
 
+    pub(super) fn extend_timeouts(&mut self, pause_ms: u64) {
+        self.classic.extend_timeouts(pause_ms);
+        self.consumers.extend_timeouts(pause_ms);
+    }
+
     /// Applies the timeouts, advances a rebalance, and adds the records of all changes to the step.
     pub(super) fn advance(&mut self, consumer_session_ms: u64, step: &mut Step) {
         self.classic.advance(step);

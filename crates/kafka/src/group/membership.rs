@@ -555,6 +555,16 @@ impl Membership {
         self.phase = Phase::Joining { not_before_ms, deadline_ms };
     }
 
+    pub(super) fn extend_timeouts(&mut self, pause_ms: u64) {
+        for member in self.members.values_mut() {
+            member.last_contact_ms += pause_ms;
+        }
+        if let Phase::Joining { deadline_ms, .. } | Phase::Syncing { deadline_ms } = &mut self.phase
+        {
+            *deadline_ms += pause_ms;
+        }
+    }
+
     /// Removes the members that have missed a deadline, and completes a join that is ready.
     pub(super) fn advance(&mut self, step: &mut Step) {
         self.offered_ids.retain(|_, expiry_ms| *expiry_ms > step.now_ms);

@@ -363,6 +363,15 @@ impl Coordinator {
         !self.active.is_empty()
     }
 
+    /// Extends all sessions and rebalances by a time in which the coordinator could not receive
+    /// requests. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn extend_timeouts(&mut self, pause_ms: u64) {
+        for group in self.groups.values_mut() {
+            group.members.extend_timeouts(pause_ms);
+        }
+    }
+
     /// Expires sessions and completes the rebalances that are due.
     pub fn tick(&mut self, now_ms: u64) {
         for name in self.active.clone() {

@@ -338,6 +338,15 @@ impl ConsumerGroup {
         Ok(())
     }
 
+    pub(super) fn extend_timeouts(&mut self, pause_ms: u64) {
+        for member in self.members.values_mut() {
+            member.last_contact_ms += pause_ms;
+            if let Some(deadline_ms) = &mut member.deadline_ms {
+                *deadline_ms += pause_ms;
+            }
+        }
+    }
+
     /// Removes the members that have missed their session timeout or their rebalance timeout.
     pub(super) fn remove_failed_members(&mut self, consumer_session_ms: u64, now_ms: u64) {
         let mut failed = Vec::new();

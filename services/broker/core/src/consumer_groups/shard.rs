@@ -16,6 +16,8 @@ use crate::route::OpContext;
 
 /// The precision of session and rebalance timeouts.
 const TICK: Duration = Duration::from_millis(100);
+/// A longer time between two ticks shows that this broker was paused.
+const MAX_TICK_GAP_MS: u64 = 1_000;
 /// The longest interval between two searches for expired groups.
 const MAX_EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// The time for which an ended transaction is remembered, to reject its requests that arrive late.
@@ -28,6 +30,8 @@ pub(crate) struct GroupShard {
     retention: Duration,
     tick: Interval,
     expiry: Interval,
+    /// The time of the last request or tick.
+    last_step_ms: Option<u64>,
 }
 
 pub(crate) enum Timer {
@@ -54,7 +58,14 @@ impl Coordinator for GroupShard {
         let delay_ms = settings.initial_rebalance_delay_ms.into();
         let coordinator = group::Coordinator::new(rand::random(), delay_ms)
             .with_consumer_session_ms(settings.consumer_session_timeout_ms.into());
-        Self { node: leader.router.node.clone(), coordinator, retention, tick, expiry }
+        Self {
+            node: leader.router.node.clone(),
+            coordinator,
+            retention,
+            tick,
+            expiry,
+            last_step_ms: None,
+        }
     }
 
     fn load(&mut self, key: &str, value: &[u8]) -> Result<(), LogError> {
@@ -66,7 +77,7 @@ impl Coordinator for GroupShard {
         // A directory that still lacks topics would take their partitions from the members.
         let directory = self.node.complete_directory().ok();
         let topics = directory.as_deref().map(|directory| directory as &dyn Topics);
-        let now_ms = self.node.now_ms();
+        let now_ms = self.start_step();
         self.coordinator.handle_with_topics(ticket, &call.group, call.request, topics, now_ms);
     }
 
@@ -80,7 +91,10 @@ impl Coordinator for GroupShard {
 
     async fn handle_event(&mut self, timer: Timer) {
         match timer {
-            Timer::Tick => self.coordinator.tick(self.node.now_ms()),
+            Timer::Tick => {
+                let now_ms = self.start_step();
+                self.coordinator.tick(now_ms);
+            }
             Timer::Expiry => self.expire().await,
         }
     }
@@ -103,6 +117,17 @@ impl Coordinator for GroupShard {
 }
 
 impl GroupShard {
+    /// Returns the current time. A pause of this broker does not count against the members, whose
+    /// heartbeats it could not read.
+    fn start_step(&mut self) -> u64 {
+        let now_ms = self.node.now_ms();
+        let gap_ms = now_ms.saturating_sub(self.last_step_ms.replace(now_ms).unwrap_or(now_ms));
+        if gap_ms > MAX_TICK_GAP_MS && self.coordinator.has_timers() {
+            self.coordinator.extend_timeouts(gap_ms);
+        }
+        now_ms
+    }
+
     async fn expire(&mut self) {
         let Ok(catalog) = self.node.local_catalog().await else { return };
         let before_ms = self.node.now_ms().saturating_sub(self.retention.as_secs() * 1_000);
