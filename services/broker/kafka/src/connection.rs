@@ -296,6 +296,9 @@ impl Connection {
                 self.reject(&ErrorCode::IllegalSaslState.with(cause), CloseReason::LoginFailed)
             }
             Request::Produce(request) => self.produce(request, exchange).await,
+            request if self.client.must_leave_after(&request) => {
+                self.defer(request, exchange).then_close(CloseReason::Finished)
+            }
             request => self.defer(request, exchange),
         }
     }

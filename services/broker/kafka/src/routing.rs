@@ -4,6 +4,7 @@
 //! listener of the same name, so any other broker counts as having none.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker_core::directory::{
     BrokerView, KafkaAddress, NodeId, PartitionHandle, TopicHandle, is_coordinator_topic,
@@ -29,7 +30,8 @@ pub(crate) struct Endpoint {
 pub(crate) struct ListedBroker {
     pub(crate) endpoint: Endpoint,
     pub(crate) rack: Option<String>,
-    pub(crate) is_up: bool,
+    /// The time for which the catalog has listed it as down, or `None` if it is up.
+    pub(crate) down_for: Option<Duration>,
 }
 
 /// The reason that a client sends the requests for a coordinator to this broker.
@@ -117,11 +119,29 @@ impl Client {
         for (node, view) in self.broker().node.directory().brokers.iter() {
             let Some(endpoint) = self.endpoint(*node, view) else { continue };
             let rack = Some(view.zone.clone()).filter(|zone| !zone.is_empty());
-            let is_up = self.broker().cluster.is_up(*node, view);
-            brokers.push(ListedBroker { endpoint, rack, is_up });
+            let down_for = self.down_for(*node, view);
+            brokers.push(ListedBroker { endpoint, rack, down_for });
         }
         brokers.sort_erased_by_key(|broker| broker.endpoint.id);
         brokers
+    }
+
+    /// Returns the time for which the catalog has listed another broker as down.
+    pub(crate) fn down_for(&self, node: NodeId, view: &BrokerView) -> Option<Duration> {
+        let local = &self.broker().node;
+        let is_down = !view.is_up && node != local.id();
+        is_down.then(|| Duration::from_millis(local.now_ms().saturating_sub(view.since_ms)))
+    }
+
+    /// Returns the broker for administrative requests, or `None` until this one is registered. Every
+    /// broker forwards them, so it names itself unless it is stalled.
+    pub(crate) fn controller_id(&self) -> Option<i32> {
+        let own_id = self.own_id()?;
+        if !self.is_broker_stalled() {
+            return Some(own_id);
+        }
+        let up = self.listed_brokers().into_iter().filter(|broker| broker.down_for.is_none());
+        up.map(|broker| broker.endpoint.id).find(|id| *id != own_id).or(Some(own_id))
     }
 
     /// A broker has an ID even if it has no listener.

@@ -109,6 +109,8 @@ pub struct BrokerView {
     pub kafka: KafkaBroker,
     pub zone: String,
     pub is_up: bool,
+    /// The cluster time at which `is_up` last changed.
+    pub since_ms: u64,
 }
 
 impl BrokerView {
@@ -116,7 +118,7 @@ impl BrokerView {
         let views = catalog.brokers().iter().filter_map(|(node, entry)| {
             let kafka = catalog.kafka_broker(*node)?.clone();
             let zone = entry.announced.zone.clone();
-            Some((*node, Self { kafka, zone, is_up: entry.up }))
+            Some((*node, Self { kafka, zone, is_up: entry.up, since_ms: entry.since_ms }))
         });
         views.insert_each()
     }

@@ -8,7 +8,7 @@ mod dry_run;
 pub mod fanout;
 pub mod fetch;
 pub mod incarnation;
-pub(crate) mod leader;
+pub mod leader;
 pub mod offsets;
 pub mod ordered;
 pub(crate) mod outage;

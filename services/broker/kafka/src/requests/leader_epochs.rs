@@ -1,10 +1,8 @@
 //! `OffsetForLeaderEpoch`, with which a consumer checks that its position has not been truncated.
 //!
-//! The broker reports no leader epochs. A consumer sees only committed records, which no later leader
-//! truncates, so an epoch would protect nothing. It would also be a risk: a client ignores all metadata
-//! with an epoch below one that it has seen, for example in an offset that was copied from Kafka.
-//!
-//! A consumer that has such an epoch may still send this request. Every epoch lasts to the log's end.
+//! A consumer sees only committed records, which no later leader truncates. Records and listed offsets
+//! therefore have no [epoch](crate::leader_epoch), which spares consumers this request after each
+//! leader change. A committed offset may still have one, and every epoch lasts to the log's end.
 
 use broker_core::directory::TopicHandle;
 use broker_core::topics::batches::FindOffset;
@@ -48,6 +46,7 @@ impl Client {
     ) -> Result<EpochEndOffset, Error> {
         let partition = routing::partition(topic, requested.partition)?;
         self.check_serves(partition).await?;
+        self.check_leader_epoch(topic, partition, requested.current_leader_epoch)?;
         if requested.leader_epoch < 0 {
             return Ok(EpochEndOffset::default());
         }

@@ -116,6 +116,7 @@ impl Client {
         let target = target(requested.timestamp, version)?;
         let partition = routing::partition(topic, requested.partition_index)?;
         self.check_serves(partition).await?;
+        self.check_leader_epoch(topic, partition, requested.current_leader_epoch)?;
         Ok((partition.clone(), target))
     }
 }

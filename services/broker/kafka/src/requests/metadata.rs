@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::auth::Role;
-use broker_core::directory::{NodeId, PartitionHandle, TopicHandle};
+use broker_core::directory::{PartitionHandle, TopicHandle};
+use broker_core::topics::leader::Leader;
 use chassis::wire::CloseReason;
 use futures_util::{StreamExt as _, stream};
 use kafka::ErrorCode;
@@ -26,6 +28,11 @@ use crate::routing::{self, ListedBroker};
 const CONCURRENCY: usize = 16;
 /// Versions 10 and 11 have a field for the ID in the request, but Kafka rejects its use.
 const FIRST_VERSION_WITH_LOOKUP_BY_ID: i16 = 12;
+/// The time for which a broker that is down stays in the list, so that a restart does not change it.
+const LISTED_WHILE_DOWN: Duration = Duration::from_mins(2);
+/// The same for librdkafka, which caches a group's coordinator for this long. Its
+/// `send_offsets_to_transaction` hangs if that broker has left the list.
+const LISTED_WHILE_DOWN_FOR_LIBRDKAFKA: Duration = Duration::from_mins(15);
 
 /// A topic as the request names it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +68,7 @@ impl Client {
         version: i16,
     ) -> Result<MetadataResponse, CloseReason> {
         // A closed connection makes the client try another broker until this one is registered.
-        let own_id = self.own_id().ok_or(CloseReason::Finished)?;
+        let controller_id = self.controller_id().ok_or(CloseReason::Finished)?;
 
         // Version 0 has no null, and requests all topics with an empty array.
         let requested = request.topics.filter(|topics| version > 0 || !topics.is_empty());
@@ -84,11 +91,10 @@ impl Client {
             }
         }
 
-        // Every broker forwards administrative requests, so each names itself as the controller.
         let mut response = MetadataResponse::default()
             .brokers(self.describe_brokers(&topics))
             .cluster_id(Some(self.server.cluster_id.clone()))
-            .controller_id(own_id)
+            .controller_id(controller_id)
             .topics(topics);
         if request.include_cluster_authorized_operations {
             response.cluster_authorized_operations = self.cluster_operations();
@@ -100,14 +106,31 @@ impl Client {
         self.known_topics().iter().map(|topic| topic.name.to_string()).collect()
     }
 
-    /// Lists the brokers that are up. It also lists every leader in `topics`, because clients reject
-    /// a response that names a leader without an address.
+    /// Returns the time for which this client's list keeps a broker that is down.
+    fn listed_while_down(&self) -> Duration {
+        let software = self.software.as_deref().unwrap_or_default();
+        if self.is_broker_stalled() {
+            // The broker may have returned since this one last heard from the catalog.
+            Duration::MAX
+        } else if self.is_java {
+            // Kafka's tools fail to list groups and transactions unless every listed broker responds.
+            Duration::ZERO
+        } else if software.contains("rdkafka") || software.starts_with("confluent-kafka") {
+            LISTED_WHILE_DOWN_FOR_LIBRDKAFKA
+        } else {
+            LISTED_WHILE_DOWN
+        }
+    }
+
+    /// Lists the catalog's brokers, other than those that stay down. It also lists every leader in
+    /// `topics`, because clients reject a response that names a leader without an address.
     fn describe_brokers(&self, topics: &[MetadataResponseTopic]) -> Vec<MetadataResponseBroker> {
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let leaders: BTreeSet<i32> = partitions.map(|partition| partition.leader_id).collect();
         let mut brokers = Vec::new();
-        for ListedBroker { endpoint, rack, is_up } in self.listed_brokers() {
-            if is_up || leaders.contains(&endpoint.id) {
+        let limit = self.listed_while_down();
+        for ListedBroker { endpoint, rack, down_for } in self.listed_brokers() {
+            if down_for.is_none_or(|time| time < limit) || leaders.contains(&endpoint.id) {
                 let broker = MetadataResponseBroker::default()
                     .node_id(endpoint.id)
                     .host(endpoint.address.host)
@@ -121,15 +144,16 @@ impl Client {
 
     /// Describes the partitions of all topics together, so that one search finds all leaders.
     async fn describe_topics(&self, found: Vec<TopicLookup>) -> Vec<MetadataResponseTopic> {
-        let partitions = found.iter().flatten().flat_map(|topic| &topic.partitions).collect();
-        let mut described = self.describe_partitions(partitions).await.into_iter();
+        let partitions: Vec<_> =
+            found.iter().flatten().flat_map(|topic| &topic.partitions).collect();
+        let mut leaders = self.broker().topics.find_leaders(&partitions).await.into_iter();
         let mut topics = Vec::with_capacity(found.len());
         for lookup in found {
             topics.push(match lookup {
                 Ok(topic) => MetadataResponseTopic::default()
                     .name(Some(topic.name.to_string()))
                     .topic_id(routing::topic_id(&topic))
-                    .partitions(described.by_ref().take(topic.partitions.len()).collect()),
+                    .partitions(self.describe_partitions(&topic, &topic.partitions, &mut leaders)),
                 Err(failure) => failure,
             });
         }
@@ -189,33 +213,42 @@ impl Client {
         }
     }
 
-    pub(super) async fn describe_partitions(
+    /// Takes one item of `leaders` for each partition.
+    pub(super) fn describe_partitions(
         &self,
-        partitions: Vec<&Arc<PartitionHandle>>,
+        topic: &TopicHandle,
+        partitions: &[Arc<PartitionHandle>],
+        leaders: impl IntoIterator<Item = Option<Leader>>,
     ) -> Vec<MetadataResponsePartition> {
-        let leaders = self.broker().topics.find_leaders(&partitions).await;
-        let with_leaders = partitions.into_iter().zip(leaders);
-        with_leaders.map(|(partition, leader)| self.describe_partition(partition, leader)).collect()
+        let with_leaders = partitions.iter().zip(leaders);
+        with_leaders
+            .map(|(partition, leader)| self.describe_partition(topic, partition, leader))
+            .collect()
     }
 
-    /// The response has no [leader epoch](super::leader_epochs).
     fn describe_partition(
         &self,
+        topic: &TopicHandle,
         partition: &PartitionHandle,
-        leader: Option<NodeId>,
+        leader: Option<Leader>,
     ) -> MetadataResponsePartition {
         let index = partition.number.cast_signed();
-        let response = MetadataResponsePartition::default().partition_index(index);
-        let mut response = match leader.and_then(|leader| self.broker_for_leader(leader)) {
-            Some(leader) => response.leader_id(leader.id),
-            None => response.leader_id(NO_NODE).error_code(ErrorCode::LeaderNotAvailable.into()),
-        };
+        let mut response = MetadataResponsePartition::default().partition_index(index);
+        if let Some(leader) = leader
+            && let Some(serving) = self.broker_for_leader(leader.node)
+        {
+            response.leader_id = serving.id;
+            response.leader_epoch = self.leader_epoch(topic, leader);
+        } else {
+            response.leader_id = NO_NODE;
+            response.error_code = ErrorCode::LeaderNotAvailable.into();
+        }
         let directory = self.broker().node.directory();
         for node in routing::replicas(&partition.placement()) {
             let Some(view) = directory.brokers.get(&node) else { continue };
             response.replica_nodes.push(view.kafka.id);
             // Raft has no set of in-sync replicas, so every replica that is up counts as one.
-            if self.broker().cluster.is_up(node, view) {
+            if self.down_for(node, view).is_none() {
                 response.isr_nodes.push(view.kafka.id);
             } else {
                 response.offline_replicas.push(view.kafka.id);

@@ -15,6 +15,7 @@ use kafka::{Error, ErrorCode};
 use super::groups::unavailable;
 use super::offset_commit::retriable;
 use crate::client::Client;
+use crate::leader_epoch::NO_EPOCH;
 use crate::routing;
 
 /// The first version with several groups (KIP-709).
@@ -144,7 +145,16 @@ impl Client {
         let partition = self.served_group(group).await?;
         let sender = conversions::fetching_member(request);
         let fetched = self.broker().consumer_groups.fetch_offsets(&partition, group, sender).await;
-        let fetched = fetched.map_err(unavailable)??;
+        let mut fetched = fetched.map_err(unavailable)??;
+        let directory = self.broker().node.directory();
+        for ((name, index), offset) in &mut fetched.committed {
+            if offset.leader_epoch != NO_EPOCH
+                && let Ok(name) = routing::topic_name(name)
+                && let Ok(topic) = directory.topic(&name)
+            {
+                offset.leader_epoch = self.committed_epoch(&topic, *index, offset.leader_epoch);
+            }
+        }
         let offsets = GroupOffsets {
             committed: fetched.committed.into_iter().collect(),
             unstable: match on_pending {

@@ -76,11 +76,14 @@ impl Client {
         topic: &TopicHandle,
         page: Range<usize>,
     ) -> Vec<DescribeTopicPartitionsResponsePartition> {
-        let described = self.describe_partitions(topic.partitions[page].iter().collect()).await;
+        let partitions = &topic.partitions[page];
+        let leaders = self.broker().topics.find_leaders(&Vec::from_iter(partitions)).await;
+        let described = self.describe_partitions(topic, partitions, leaders);
         let converted = described.into_iter().map(|partition| {
             DescribeTopicPartitionsResponsePartition::default()
                 .partition_index(partition.partition_index)
                 .leader_id(partition.leader_id)
+                .leader_epoch(partition.leader_epoch)
                 .replica_nodes(partition.replica_nodes)
                 .isr_nodes(partition.isr_nodes)
                 .offline_replicas(partition.offline_replicas)

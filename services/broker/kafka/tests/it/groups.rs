@@ -35,14 +35,14 @@ pub(crate) fn join_request(member_id: &str) -> JoinGroupRequest {
 }
 
 /// Returns the ID that the coordinator requires a new member to join with.
-async fn new_member_id(client: &mut Client) -> String {
+pub(crate) async fn new_member_id(client: &mut Client) -> String {
     let rejected = client.call(join_request("")).await;
     assert_eq!(rejected.error_code, ErrorCode::MemberIdRequired);
     rejected.member_id
 }
 
 /// As the leader, it assigns each member its own ID.
-fn sync_request(joined: &JoinGroupResponse) -> SyncGroupRequest {
+pub(crate) fn sync_request(joined: &JoinGroupResponse) -> SyncGroupRequest {
     let assignments = joined.members.iter().map(|member| {
         SyncGroupRequestAssignment::default()
             .member_id(member.member_id.clone())

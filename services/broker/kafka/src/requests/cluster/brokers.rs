@@ -34,7 +34,7 @@ impl Client {
         &self,
         request: &DescribeClusterRequest,
     ) -> Result<DescribeClusterResponse, CloseReason> {
-        let own_id = self.own_id().ok_or(CloseReason::Finished)?;
+        let controller_id = self.controller_id().ok_or(CloseReason::Finished)?;
         let mut response = DescribeClusterResponse::default();
         if request.endpoint_type != endpoint_type::BROKER {
             let code = match request.endpoint_type {
@@ -45,20 +45,20 @@ impl Client {
             return Ok(response.error_code(code.into()).error_message(Some(message.to_owned())));
         }
         for broker in self.listed_brokers() {
-            if broker.is_up || request.include_fenced_brokers {
+            if broker.down_for.is_none() || request.include_fenced_brokers {
                 let described = DescribeClusterBroker::default()
                     .broker_id(broker.endpoint.id)
                     .host(broker.endpoint.address.host)
                     .port(broker.endpoint.address.port.into())
                     .rack(broker.rack)
-                    .is_fenced(!broker.is_up);
+                    .is_fenced(broker.down_for.is_some());
                 response.brokers.push(described);
             }
         }
         if request.include_cluster_authorized_operations {
             response.cluster_authorized_operations = self.cluster_operations();
         }
-        Ok(response.cluster_id(self.server.cluster_id.clone()).controller_id(own_id))
+        Ok(response.cluster_id(self.server.cluster_id.clone()).controller_id(controller_id))
     }
 
     /// Describes the Raft group of the catalog, which has the role of Kafka's metadata quorum.

@@ -209,7 +209,7 @@ impl Client {
         };
         for partition in &partitions {
             let cursor = match &topic {
-                Ok(topic) => Cursor::open(topic, partition),
+                Ok(topic) => Cursor::open(self, topic, partition),
                 Err(error) => Err(error.clone()),
             };
             fetch.has_error |= cursor.is_err();

@@ -39,10 +39,12 @@ pub(super) struct Cursor {
 
 impl Cursor {
     pub(super) fn open(
+        client: &Client,
         topic: &Arc<TopicHandle>,
         requested: &FetchPartition,
     ) -> Result<Self, Error> {
         let partition = routing::partition(topic, requested.partition)?;
+        client.check_leader_epoch(topic, partition, requested.current_leader_epoch)?;
         let next_offset =
             u64::try_from(requested.fetch_offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
         Ok(Self {

@@ -1,0 +1,110 @@
+//! The brokers and groups that clients see while a broker is partitioned, paused or down.
+
+use std::time::Duration;
+
+use broker_testkit::cluster_fixture::Cluster;
+use kafka::ErrorCode;
+use kafka::protocol::ResponseCode;
+use kafka::protocol::apis::api_versions::ApiVersionsRequest;
+use kafka::protocol::apis::find_coordinator::FindCoordinatorRequest;
+use kafka::protocol::apis::heartbeat::HeartbeatRequest;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::brokers::{
+    Auth, connect_when_ready, kafka_address, listening_on, start_default_cluster,
+};
+use crate::client::Client;
+use crate::groups::{GROUP, join_request, new_member_id, sync_request};
+use crate::requests::metadata_request;
+
+#[test]
+fn partitioned_broker_names_all_brokers_and_closes_connection() {
+    simulator::test(async |world| {
+        let (cluster, addresses) = start_default_cluster(&world).await;
+        let mut admin = connect_when_ready(addresses[0], Auth::Off, 3).await;
+        admin.create("orders", 1).await;
+        admin.find_coordinator(GROUP).await;
+        let leader = cluster.leader_of_topic(0, "orders").await;
+        let mut client = connect_when_ready(addresses[leader], Auth::Off, 3).await;
+        let own_id = client.call(metadata_request("orders")).await.controller_id;
+        // An idle partition must notice the loss of its followers too.
+        sleep(Duration::from_secs(30)).await;
+
+        cluster.isolate(leader);
+        sleep(Duration::from_secs(6)).await;
+        assert_eq!(client.fetch("orders", 0).await.error_code, ErrorCode::NotLeaderOrFollower);
+        let metadata = client.call(metadata_request("orders")).await;
+        assert_eq!(metadata.brokers.len(), 3);
+        assert_ne!(metadata.controller_id, own_id);
+        assert_eq!(metadata.topics[0].partitions[0].error_code, ErrorCode::LeaderNotAvailable);
+        assert_eq!(metadata.topics[0].partitions[0].leader_epoch, -1);
+        client.assert_closed().await;
+
+        let mut client = Client::connect(addresses[leader]).await;
+        let found =
+            client.call_version(FindCoordinatorRequest::default().key(GROUP.into()), 3).await;
+        assert_ne!(found.node_id, own_id);
+        client.assert_closed().await;
+
+        world.heal();
+        sleep(Duration::from_secs(10)).await;
+        let mut client = Client::connect(addresses[leader]).await;
+        client.wait_for_leaders("orders").await;
+        assert_eq!(client.call(metadata_request("orders")).await.controller_id, own_id);
+    });
+}
+
+#[test]
+fn stopped_broker_stays_listed_for_time_that_depends_on_client() {
+    simulator::test(async |world| {
+        let (mut cluster, addresses) = start_default_cluster(&world).await;
+        connect_when_ready(addresses[0], Auth::Off, 3).await.create("orders", 1).await;
+        cluster.nodes[2].kill().await;
+        let libraries = ["apache-kafka-java", "kgo", "librdkafka"];
+        for (seconds, in_sync, listed) in
+            [(5, 3, [3, 3, 3]), (15, 2, [2, 3, 3]), (120, 2, [2, 2, 3])]
+        {
+            sleep(Duration::from_secs(seconds)).await;
+            for (library, count) in libraries.into_iter().zip(listed) {
+                let mut client = Client::connect(addresses[0]).await;
+                let greeting = ApiVersionsRequest::default()
+                    .client_software_name(library.into())
+                    .client_software_version("1".into());
+                client.call_version(greeting, 3).await;
+                let metadata = client.call(metadata_request("orders")).await;
+                assert_eq!(metadata.brokers.len(), count, "{library} after {seconds} s");
+                assert_eq!(metadata.topics[0].partitions[0].isr_nodes.len(), in_sync);
+            }
+        }
+    });
+}
+
+#[test]
+fn pause_of_coordinator_does_not_count_against_session() {
+    simulator::test(async |world| {
+        const BEYOND_SESSION: Duration = Duration::from_secs(8);
+        let cluster = Cluster::start_prepared(&world, 1, |node| {
+            node.settings = Some(json!({ "kafka": listening_on(kafka_address(node)) }));
+        })
+        .await;
+        let broker = &cluster.nodes[0];
+        let mut client = connect_when_ready(kafka_address(broker), Auth::Off, 1).await;
+        client.find_coordinator(GROUP).await;
+        let member_id = new_member_id(&mut client).await;
+        let joined = client.call(join_request(&member_id).session_timeout_ms(6_000)).await;
+        client.call(sync_request(&joined)).await;
+        let heartbeat = HeartbeatRequest::default()
+            .group_id(GROUP.into())
+            .generation_id(joined.generation_id)
+            .member_id(member_id);
+
+        broker.machine().pause();
+        sleep(BEYOND_SESSION).await;
+        broker.machine().resume();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(client.call(heartbeat.clone()).await.error_code, ResponseCode::NONE);
+        sleep(BEYOND_SESSION).await;
+        assert_eq!(client.call(heartbeat).await.error_code, ErrorCode::UnknownMemberId);
+    });
+}
