@@ -72,6 +72,9 @@ pub(crate) async fn run(
         tracing::info!(?fault, victim = name, ?duration, "injecting a fault");
         let impaired = impaired_nodes(cluster, fault, victim);
         progress.fault_started(format!("{fault:?} of {name}"), &impaired);
+        if matches!(fault, Fault::Isolation | Fault::CutOutbound | Fault::CutInbound) {
+            progress.require_failover();
+        }
         inject(cluster, fault, victim, &mut rng).await;
         sleep(duration).await;
         tracing::info!(?fault, "healing");

@@ -1,7 +1,8 @@
 //! Checks that the clients of a connected majority keep succeeding.
 //!
 //! A client uses one node. It must succeed within [`STALL_LIMIT`] of its previous success, of the start
-//! of a fault that spares its node, and of the end of a fault that affected its node.
+//! of a fault that spares its node, and of the end of a fault that affected its node. A client that fails
+//! over must also succeed while its node is partitioned from the others.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -40,6 +41,7 @@ struct State {
 struct Client {
     name: String,
     node: usize,
+    fails_over: bool,
     /// The time from which the limit counts, or `None` while the node is impaired.
     waiting_since: Option<Duration>,
     last_success: Option<Duration>,
@@ -55,8 +57,29 @@ impl Progress {
     pub(crate) fn client(&self, name: &str, node: usize) -> Successes {
         let waiting_since = Some(self.world.now());
         let clients = &mut self.state.borrow_mut().clients;
-        clients.push(Client { name: name.to_owned(), node, waiting_since, last_success: None });
+        clients.push(Client {
+            name: name.to_owned(),
+            node,
+            fails_over: false,
+            waiting_since,
+            last_success: None,
+        });
         Successes { progress: self.clone(), client: clients.len() - 1 }
+    }
+
+    /// Like [`Self::client`], for a client that starts with `node` and knows the others.
+    pub(crate) fn failover_client(&self, name: &str, node: usize) -> Successes {
+        let successes = self.client(name, node);
+        self.state.borrow_mut().clients[successes.client].fails_over = true;
+        successes
+    }
+
+    /// Requires the clients that fail over to succeed during the current fault, whichever node it impairs.
+    pub(crate) fn require_failover(&self) {
+        for client in self.state.borrow_mut().clients.iter_mut().filter(|client| client.fails_over)
+        {
+            client.waiting_since = Some(self.world.now());
+        }
     }
 
     pub(crate) fn fault_started(&self, fault: String, impaired: &[usize]) {

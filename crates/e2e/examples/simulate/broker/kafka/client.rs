@@ -1,6 +1,9 @@
-//! A Kafka client. It asks one broker for the leaders, and sends its requests to them.
+//! A Kafka client. It asks any broker for the leaders, and sends its requests to them.
+//!
+//! Like a real client, it keeps asking the same broker while that connection lasts, replaces its list of
+//! brokers with each response, and ignores a leader with an outdated epoch.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -23,6 +26,7 @@ use crate::broker::nodes::KAFKA_PORT;
 /// at the old one. A real client does that when another of its partitions reports an error.
 const MAX_METADATA_AGE: Duration = Duration::from_secs(2);
 const TRANSACTION_KEY_TYPE: i8 = 1;
+const NO_EPOCH: i32 = -1;
 
 /// The errors after which a client looks for the leader and sends the same request again.
 const RETRIABLE: [ErrorCode; 7] = [
@@ -38,7 +42,7 @@ const RETRIABLE: [ErrorCode; 7] = [
 /// The role of the broker to which a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Target {
-    Bootstrap,
+    AnyBroker,
     Leader { topic: &'static str, partition: i32 },
     Coordinator { transactional_id: &'static str },
 }
@@ -48,18 +52,31 @@ struct CachedAddress {
     expires_at: Duration,
 }
 
+#[derive(Clone, Copy)]
+struct KnownLeader {
+    id: i32,
+    epoch: i32,
+}
+
 pub(super) struct Client {
     world: World,
-    bootstrap: SocketAddr,
+    brokers: RefCell<Vec<SocketAddr>>,
+    metadata_broker: Cell<SocketAddr>,
+    leaders: RefCell<BTreeMap<Target, KnownLeader>>,
     addresses: RefCell<BTreeMap<Target, CachedAddress>>,
     connections: RefCell<BTreeMap<SocketAddr, Rc<OnceCell<Connection>>>>,
 }
 
 impl Client {
+    /// The client knows all brokers, and starts with `node`.
     pub(super) fn new(clients: &Clients, node: usize) -> Self {
+        let brokers: Vec<_> =
+            clients.machines.iter().map(|machine| machine.address(KAFKA_PORT)).collect();
         Self {
             world: clients.world.clone(),
-            bootstrap: clients.machines[node].address(KAFKA_PORT),
+            metadata_broker: Cell::new(brokers[node]),
+            brokers: RefCell::new(brokers),
+            leaders: RefCell::default(),
             addresses: RefCell::default(),
             connections: RefCell::default(),
         }
@@ -85,7 +102,7 @@ impl Client {
             return Some(cached.address);
         }
         let address = match target {
-            Target::Bootstrap => self.bootstrap,
+            Target::AnyBroker => return Some(self.metadata_broker.get()),
             Target::Leader { topic, partition } => self.find_leader(topic, partition).await?,
             Target::Coordinator { transactional_id } => {
                 self.find_coordinator(transactional_id).await?
@@ -96,28 +113,49 @@ impl Client {
         Some(address)
     }
 
-    async fn find_leader(&self, topic: &str, index: i32) -> Option<SocketAddr> {
+    async fn find_leader(&self, topic: &'static str, index: i32) -> Option<SocketAddr> {
+        let target = Target::Leader { topic, partition: index };
         let topic = MetadataRequestTopic::default().name(Some(topic.to_owned()));
         let request = MetadataRequest::default().topics(Some(vec![topic]));
         let request = request.allow_auto_topic_creation(false).into();
-        let Response::Metadata(metadata) = self.call_broker(self.bootstrap, &request).await? else {
+        let Response::Metadata(metadata) =
+            self.call_broker(self.metadata_broker.get(), &request).await?
+        else {
             unreachable!("the request determines the type of the response");
         };
+        let listed = metadata.brokers.iter().map(|broker| address(&broker.host, broker.port));
+        self.brokers.replace(listed.collect());
         let partitions = &metadata.topics[0].partitions;
         let partition = partitions.iter().find(|partition| partition.partition_index == index)?;
-        let leader =
-            metadata.brokers.iter().find(|broker| broker.node_id == partition.leader_id)?;
+        let reported = KnownLeader { id: partition.leader_id, epoch: partition.leader_epoch };
+        let mut leaders = self.leaders.borrow_mut();
+        let known = leaders.entry(target).or_insert(reported);
+        if reported.epoch == NO_EPOCH || reported.epoch >= known.epoch {
+            *known = reported;
+        }
+        let leader = metadata.brokers.iter().find(|broker| broker.node_id == known.id)?;
         Some(address(&leader.host, leader.port))
     }
 
     async fn find_coordinator(&self, transactional_id: &str) -> Option<SocketAddr> {
         let request = FindCoordinatorRequest::default().key(transactional_id.to_owned());
         let request = request.key_type(TRANSACTION_KEY_TYPE).into();
-        let Response::FindCoordinator(found) = self.call_broker(self.bootstrap, &request).await?
+        let Response::FindCoordinator(found) =
+            self.call_broker(self.metadata_broker.get(), &request).await?
         else {
             unreachable!("the request determines the type of the response");
         };
         (found.error_code == ResponseCode::NONE).then(|| address(&found.host, found.port))
+    }
+
+    /// Chooses the next listed broker for metadata, if the current one has failed.
+    fn avoid(&self, failed: SocketAddr) {
+        if self.metadata_broker.get() == failed {
+            let brokers = self.brokers.borrow();
+            let next =
+                brokers.iter().position(|broker| *broker == failed).map_or(0, |index| index + 1);
+            self.metadata_broker.set(brokers[next % brokers.len()]);
+        }
     }
 
     /// Closes the connection after a failure or a timeout.
@@ -133,6 +171,7 @@ impl Client {
             Err(error) => {
                 tracing::debug!(%address, %error, "closing a Kafka connection");
                 self.connections.borrow_mut().retain(|_, open| !Rc::ptr_eq(open, &slot));
+                self.avoid(address);
                 None
             }
         }

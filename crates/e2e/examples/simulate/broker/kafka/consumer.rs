@@ -28,7 +28,8 @@ struct Consumer {
 /// Records every message of a partition as soon as the broker shows it. It returns only a violation.
 pub(super) async fn follow(clients: &Clients, history: &History, partition: i32) -> Check {
     let [node, _] = clients.two_nodes();
-    let successes = clients.progress.client(&format!("consumer of {}", history.name), node);
+    let successes =
+        clients.progress.failover_client(&format!("consumer of {}", history.name), node);
     let mut consumer = Consumer::new(clients, node, history.name, partition);
     loop {
         let started = clients.world.now();

@@ -46,7 +46,7 @@ pub(in crate::broker) async fn run(clients: &Clients) -> Check {
 
 /// Runs one producer after another, until the producers stop.
 async fn produce(clients: &Clients, node: usize, history: &History) -> Check {
-    let successes = clients.progress.client("idempotent Kafka producer", node);
+    let successes = clients.progress.failover_client("idempotent Kafka producer", node);
     let client = Client::new(clients, node);
     let mut rng = clients.world.rng();
     while clients.are_producing() {
@@ -64,7 +64,7 @@ async fn init(client: &Client) -> Result<Producer, String> {
     let request = InitProducerIdRequest::default().into();
     loop {
         if let Some(Response::InitProducerId(issued)) =
-            client.call(Target::Bootstrap, &request).await
+            client.call(Target::AnyBroker, &request).await
         {
             ensure!(issued.error_code == ResponseCode::NONE, "InitProducerId got {issued:?}");
             return Ok(Producer {

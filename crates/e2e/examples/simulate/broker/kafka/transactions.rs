@@ -61,7 +61,9 @@ pub(in crate::broker) async fn run(clients: &Clients) -> Check {
         let application = Application {
             clients,
             client: Client::new(clients, node),
-            successes: clients.progress.client(&format!("transactional producer {id}"), node),
+            successes: clients
+                .progress
+                .failover_client(&format!("transactional producer {id}"), node),
             history: &history,
             commits: &commits,
             id,
