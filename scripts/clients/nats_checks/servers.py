@@ -97,7 +97,9 @@ class Brokers(clusters.Brokers, Servers):
             return super().describe_nodes()
         nodes = []
         for location in locate(self.size, self.minority):
-            settings = {"listen": location.http, "peer_listen": location.peer, "nats": {"listen": [location.nats]}}
+            # As with nats-server, the clients stay on their side of the partition.
+            nats = {"listen": [location.nats], "isolation_timeout_seconds": 3600}
+            settings = {"listen": location.http, "peer_listen": location.peer, "nats": nats}
             nodes.append({"settings": settings, "wrapper": list(location.wrapper), "flags": ["--insecure"]})
         return nodes
 

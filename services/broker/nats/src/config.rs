@@ -25,6 +25,8 @@ pub struct NatsSettings {
     pub max_pings_outstanding: u32,
     /// Maximum number of subscriptions of one connection.
     pub max_subscriptions: u32,
+    /// The time for which a broker without a link to the majority keeps its clients.
+    pub isolation_timeout_seconds: u32,
 }
 
 impl Default for NatsSettings {
@@ -36,6 +38,7 @@ impl Default for NatsSettings {
             ping_interval_seconds: 120,
             max_pings_outstanding: 2,
             max_subscriptions: 250_000,
+            isolation_timeout_seconds: 4,
         }
     }
 }
@@ -65,6 +68,7 @@ impl NatsSettings {
             ("ping_interval_seconds", self.ping_interval_seconds),
             ("max_pings_outstanding", self.max_pings_outstanding),
             ("max_subscriptions", self.max_subscriptions),
+            ("isolation_timeout_seconds", self.isolation_timeout_seconds),
         ] {
             if value == 0 {
                 return Err(format!("nats.{key} must be at least 1"));

@@ -17,9 +17,11 @@
 mod client;
 mod config;
 mod connection;
+mod isolation;
 mod metrics;
 mod outbox;
 mod server;
+mod server_list;
 mod session;
 mod subscriptions;
 mod throttle;

@@ -18,7 +18,9 @@ use nats::{Info, ServerError};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{AdvertisedAddress, NatsSettings};
+use crate::isolation::Isolation;
 use crate::metrics::Metrics;
+use crate::server_list::{self, ServerList};
 
 /// Minimum time between two reports of the same kind of error. Clients must not be able to flood
 /// the log.
@@ -32,6 +34,8 @@ pub(crate) struct Server {
     /// Cancelled `drain.delay_ms` before the connections close.
     pub(crate) shutdown_announced: CancellationToken,
     pub(crate) metrics: Metrics,
+    pub(crate) others: ServerList,
+    pub(crate) isolation: Arc<Isolation>,
     /// `None` without authentication.
     tokens: Option<TokenVerifier>,
     address: String,
@@ -61,12 +65,15 @@ impl Server {
         info.auth_required = tokens.is_some();
         info.tls_required = base.has_tls();
         info.tls_verify = base.requires_client_certificate();
+        let isolation_timeout = Duration::from_secs(settings.isolation_timeout_seconds.into());
         Self {
             broker: Arc::clone(broker),
             settings: settings.clone(),
             rate_limits: context.rate_limits().clone(),
             shutdown_announced: context.drain_period().announced().clone(),
             metrics: Metrics::register(&context.metrics),
+            others: server_list::start(context, broker),
+            isolation: Isolation::start(context, broker, isolation_timeout),
             tokens,
             address: address.to_string(),
             constant_info: info,
@@ -94,10 +101,7 @@ impl Server {
         let mut info = self.constant_info.clone();
         info.is_lame_duck =
             self.shutdown_announced.is_cancelled() || self.broker.node.draining.is_cancelled();
-        let peers = self.broker.live_links.peers();
-        for peer in peers.borrow().iter().filter(|peer| !peer.is_draining) {
-            info.connect_urls.extend(peer.address.clone());
-        }
+        info.connect_urls.clone_from(&self.others.borrow());
         // A single broker names no address, so its clients keep the one that works for them. It may
         // differ from the advertised one, as behind the published port of a container.
         if !info.connect_urls.is_empty() && !info.is_lame_duck {

@@ -4,26 +4,27 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_core::live::PeerStatus;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{FutureExt as _, StreamExt as _};
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::client::Client;
+use crate::server_list::ServerList;
 
 pub(super) enum Event {
     PingInterval,
     /// Another broker has come or gone, or this one is about to shut down.
     ClusterChanged,
     SubscriptionFinished,
+    /// The client must look for a broker in the majority.
+    Evicted,
 }
 
 pub(super) struct Events {
     /// `SelectAll` polls a source only after its wakeup, so the sources cost a busy connection nothing.
     sources: SelectAll<BoxStream<'static, Event>>,
     /// The other brokers as of the greeting, until the client may get updates.
-    greeted_peers: Option<watch::Receiver<Vec<PeerStatus>>>,
+    greeted_peers: Option<ServerList>,
 }
 
 impl Events {
@@ -37,7 +38,7 @@ impl Events {
         let mut sources = SelectAll::new();
         sources.push(intervals.map(|()| Event::PingInterval).boxed());
         sources.push(finished.boxed());
-        let mut peers = client.server.broker.live_links.peers();
+        let mut peers = client.server.others.clone();
         peers.mark_unchanged();
         Self { sources, greeted_peers: Some(peers) }
     }
@@ -59,6 +60,11 @@ impl Events {
         self.sources.push(changes.boxed());
         let shutdown = client.server.shutdown_announced.clone().cancelled_owned();
         self.sources.push(shutdown.map(|()| Event::ClusterChanged).into_stream().boxed());
+        let isolation = Arc::clone(&client.server.isolation);
+        let address = client.endpoints.client.ip();
+        let admission = isolation.admit(address);
+        let evicted = isolation.evicted(address, admission);
+        self.sources.push(evicted.map(|()| Event::Evicted).into_stream().boxed());
     }
 
     pub(super) const fn follows_cluster(&self) -> bool {

@@ -13,6 +13,7 @@ use nats::{ConnectOptions, KeepAlive, Parser, Probe, ServerError};
 use self::batch::{Batch, LargeMessage};
 use self::events::{Event, Events};
 use crate::client::Client;
+use crate::isolation::Admission;
 use crate::metrics::GaugeGuard;
 use crate::server::Server;
 use crate::session::Session;
@@ -52,6 +53,10 @@ impl Protocol for Connection {
     }
 
     fn greeting(&mut self) -> Reply {
+        let address = self.client.endpoints.client.ip();
+        if self.client.server.isolation.admit(address) == Admission::Refused {
+            return Reply::close(CloseReason::Finished);
+        }
         let info = Reply::bytes(self.client.info().encode());
         if self.awaits_tls { info.then_start_tls() } else { info }
     }
@@ -93,6 +98,7 @@ impl Protocol for Connection {
                 let info = self.updated_info();
                 self.client.outbox.send(&info);
             }
+            Event::Evicted => return Reply::close(CloseReason::Finished),
             Event::SubscriptionFinished => self.remove_finished_subscriptions(),
         }
         Reply::none()

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use broker_testkit::cluster_fixture::Cluster;
 use broker_testkit::cluster_node::Node;
 use broker_testkit::poll::eventually;
+use runtime::net::TcpStream;
 use serde_json::json;
-use simulator::World;
+use simulator::{Link, World};
+use tokio::io::AsyncReadExt as _;
+use tokio::time::{sleep, timeout};
 
 use crate::brokers::ADMIN;
 use crate::client::*;
@@ -101,5 +105,56 @@ fn info_follows_brokers_that_accept_clients() {
         while connect_urls(&staying.info) != remaining {
             staying.next_info().await;
         }
+    });
+}
+
+async fn assert_delivers(client: &mut Client) {
+    let operations = format!("SUB local 1\r\n{}", publish("local", "x"));
+    assert_eq!(client.exchange(operations).await, "MSG local 1 1\r\nx\r\n");
+}
+
+#[test]
+fn partitioned_broker_sends_client_away_and_serves_it_if_it_returns() {
+    simulator::test(async |world| {
+        let brokers = start_cluster(&world).await;
+        let mut in_minority = connect(&brokers[0]).await;
+        let mut in_majority = connect(&brokers[1]).await;
+        let others = [1, 2].map(|index| brokers[index].machine().clone());
+        world.set_links(brokers[0].machine(), &others, Link::CUT);
+
+        assert_eq!(timeout(Duration::from_secs(11), in_minority.closed()).await.unwrap(), "");
+        assert_eq!(connect_urls(&in_minority.info).len(), 3);
+        let mut refused = TcpStream::connect(listener_address(&brokers[0])).await.unwrap();
+        assert_eq!(refused.read(&mut [0]).await.unwrap(), 0);
+
+        sleep(Duration::from_secs(4)).await;
+        let mut returned = connect(&brokers[0]).await;
+        sleep(Duration::from_secs(20)).await;
+        let mut newcomer = connect(&brokers[0]).await;
+        assert_eq!(connect_urls(&newcomer.info).len(), 3);
+        assert_eq!(newcomer.closed().await, "");
+        assert_delivers(&mut returned).await;
+        assert_delivers(&mut in_majority).await;
+        assert_eq!(
+            connect_urls(&in_majority.info),
+            brokers[1..].iter().map(listener_address).collect()
+        );
+    });
+}
+
+#[test]
+fn broker_keeps_clients_after_own_pause_and_as_last_survivor() {
+    simulator::test(async |world| {
+        let mut brokers = start_cluster(&world).await;
+        let mut client = connect(&brokers[0]).await;
+        brokers[0].machine().pause();
+        sleep(Duration::from_secs(20)).await;
+        brokers[0].machine().resume();
+        sleep(Duration::from_secs(10)).await;
+        for broker in &mut brokers[1..] {
+            broker.kill().await;
+        }
+        sleep(Duration::from_secs(30)).await;
+        assert_delivers(&mut client).await;
     });
 }
