@@ -52,6 +52,8 @@ pub(crate) struct Registry {
     /// The time of the takeover. Set by the first [`Self::refresh`].
     since_ms: Option<Millis>,
     has_had_consumer: bool,
+    /// The last time at which a link expired with consumers.
+    pub(crate) consumers_lost_ms: Option<Millis>,
     /// The last time at which a client received, or a consumer was known to exist.
     last_used_ms: Millis,
     pub(crate) history: DeliveryHistory,
@@ -167,6 +169,9 @@ impl Registry {
         self.links.retain(|_, link| {
             if link.check(now) {
                 return true;
+            }
+            if !link.consumers.is_empty() {
+                self.consumers_lost_ms = Some(now);
             }
             for (message, lease) in &link.leases {
                 match lease.delivery {

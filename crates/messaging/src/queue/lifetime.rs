@@ -9,6 +9,8 @@ use crate::ids::Millis;
 
 /// The time after a takeover during which a leader does not delete an unused queue.
 pub const TAKEOVER_GRACE_MS: Millis = 10_000;
+/// The same after the consumers of an unresponsive broker were removed.
+const LOSS_GRACE_MS: Millis = 5_000;
 
 /// The leader's observations in its current term.
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,11 +56,21 @@ impl Queue {
             expires_after_ms => expires_after_ms.map(|after| last_used_ms.saturating_add(after)),
         };
         let earliest = if self.expects_consumers() { since_ms + TAKEOVER_GRACE_MS } else { 0 };
-        match unused_at.map(|at| at.max(earliest)) {
+        let after_loss = self.consumers.consumers_lost_ms.map_or(0, |lost| lost + LOSS_GRACE_MS);
+        match unused_at.map(|at| at.max(earliest).max(after_loss)) {
             Some(due) if due <= now => LifetimeStep::Seal,
             _ if is_armed && !is_marked => LifetimeStep::MarkConsumed,
             due => LifetimeStep::Wait(due),
         }
+    }
+
+    /// Returns the last time at which the leader lost track of consumers that had not cancelled: its
+    /// takeover, or the expiry of a link. This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn consumers_in_doubt_since(&self) -> Option<Millis> {
+        let takeover_ms = self.lifetime.since_ms.filter(|_| self.expects_consumers());
+        takeover_ms.max(self.consumers.consumers_lost_ms)
     }
 
     /// Counts a declaration as a use of the queue.

@@ -9,9 +9,12 @@ use std::time::Duration;
 
 use broker_core::config::Settings;
 use chassis::Context;
-use chassis::progress::Progress;
+use chassis::progress::{Cause, Progress};
 use runtime::Spawn as _;
 use tokio::sync::watch;
+
+/// The part of the timeout that has passed when the loss of the quorum is reported as a stall.
+const QUORUM_DETECTION_TIME: Duration = Duration::from_secs(3);
 
 /// The description of a stall that has lasted for `amqp.stall_timeout_seconds`, if there is one.
 #[derive(Clone)]
@@ -45,7 +48,11 @@ async fn time_stalls(
     loop {
         let stall = progress.stalled().await;
         let mut recovery = pin!(progress.recovered_from(stall.cause));
-        if tokio::time::timeout(timeout, &mut recovery).await.is_err() {
+        let remaining = match stall.cause {
+            Cause::Quorum => timeout.saturating_sub(QUORUM_DETECTION_TIME),
+            _ => timeout,
+        };
+        if tokio::time::timeout(remaining, &mut recovery).await.is_err() {
             let description = format!("{}; connect to another broker", stall.reason);
             lasting.send_replace(Some(description));
             recovery.await;

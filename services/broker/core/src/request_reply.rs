@@ -369,7 +369,7 @@ impl RequestReply {
     async fn reply_directly(&self, to: &str, mut message: NewMessage) -> Result<(), Problem> {
         amqp::set_route(&mut message.attributes, "", to);
         match self.direct_replies.send(to, message).await {
-            ReplyOutcome::Delivered | ReplyOutcome::NoRecipient => Ok(()),
+            ReplyOutcome::Delivered | ReplyOutcome::Queued | ReplyOutcome::NoRecipient => Ok(()),
             ReplyOutcome::MailboxFull => {
                 let detail = "the requester has too many unread replies; retry shortly";
                 Err(Problem::new(Code::Overloaded, detail))

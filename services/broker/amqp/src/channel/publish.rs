@@ -238,7 +238,7 @@ impl Publishes {
             && let Some(DirectReply { ticket, .. }) = self.replies.pop_front()
         {
             let outcome = match outcome {
-                ReplyOutcome::Delivered => Outcome::Stored,
+                ReplyOutcome::Delivered | ReplyOutcome::Queued => Outcome::Stored,
                 ReplyOutcome::NoRecipient => Outcome::Unroutable,
                 ReplyOutcome::MailboxFull | ReplyOutcome::Unknown => Outcome::Unknown,
             };

@@ -17,7 +17,7 @@ fn listener_address(broker: &Node) -> SocketAddr {
     broker.machine().address(5672)
 }
 
-async fn start_cluster(world: &World) -> Cluster {
+pub(crate) async fn start_cluster(world: &World) -> Cluster {
     start_brokers(world, 3).await
 }
 

@@ -14,6 +14,7 @@ mod fan_out;
 mod handover;
 mod indirect_paths;
 mod limits;
+mod outages;
 mod publish;
 mod routing;
 mod topology;

@@ -4,10 +4,11 @@
 //! The address names that broker, so a reply takes at most one call on the live link.
 //!
 //! **Invariant:** nothing is stored, and a reply is delivered at most once. It is lost if its mailbox
-//! is closed or full.
+//! is closed or full, or if its broker stays unreachable.
 //! **Invariant:** an address has 128 random bits. Knowing it is the permission to reply.
 
 mod address;
+mod backlog;
 mod mailbox;
 
 use std::sync::Arc;
@@ -20,23 +21,27 @@ use serde::{Deserialize, Serialize};
 
 use self::address::{Address, MailboxId};
 pub use self::address::{PSEUDO_QUEUE, is_address};
+use self::backlog::Backlogs;
 pub use self::mailbox::Mailbox;
 pub(crate) use self::mailbox::Mailboxes;
 use crate::encoding::message::NewMessage;
 use crate::live::link::{CallError, CallHandler, Links};
 use crate::route::Router;
+use crate::route::peer_probe::SUSPICION_TIMEOUT;
 
 /// The result of sending a direct reply. The order of the variants is part of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplyOutcome {
     /// The reply is in the mailbox.
     Delivered,
-    /// The address is malformed, its mailbox is closed, or its broker is unreachable.
+    /// The address is malformed, its mailbox is closed, or its broker has stopped.
     NoRecipient,
     /// The requester or its broker does not keep up with its replies, so this one was dropped.
     MailboxFull,
     /// The requester's broker did not respond, and may have delivered the reply.
     Unknown,
+    /// The requester's broker does not respond, and gets the reply if it returns in time.
+    Queued,
 }
 
 /// Opens mailboxes, and sends replies to those of any broker.
@@ -45,12 +50,14 @@ pub struct DirectReplies {
     router: Arc<Router>,
     links: Arc<Links>,
     mailboxes: Arc<Mailboxes>,
+    backlogs: Arc<Backlogs>,
 }
 
 impl DirectReplies {
     /// `mailboxes` must be the call handler of `links`.
     pub(crate) fn new(router: &Arc<Router>, links: Arc<Links>, mailboxes: Arc<Mailboxes>) -> Self {
-        Self { router: router.clone(), links, mailboxes }
+        let backlogs = Arc::new(Backlogs::new(router.clone(), links.clone()));
+        Self { router: router.clone(), links, mailboxes, backlogs }
     }
 
     /// Opens a mailbox on this broker.
@@ -87,12 +94,23 @@ impl DirectReplies {
     }
 
     async fn send_to_peer(&self, broker: NodeId, request: &DeliverReply) -> ReplyOutcome {
-        // A call to a stalled broker would delay the responder's later replies until the link closes.
-        if self.router.peers.is_unresponsive(broker) {
+        if self.router.has_stopped(broker) {
             return ReplyOutcome::NoRecipient;
         }
-        match self.links.call(broker, &encode(request)).await {
+        let encoded = encode(request);
+        let postpone = |encoded| match request.reply {
+            Some(_) => self.backlogs.push(broker, encoded),
+            None => ReplyOutcome::NoRecipient,
+        };
+        // A call to a stalled broker would delay the responder's later replies until the link closes.
+        if self.router.is_suspected(broker) || self.backlogs.has_replies_for(broker) {
+            return postpone(encoded);
+        }
+        match self.links.call(broker, &encoded).await {
             Ok(outcome) => postcard::from_bytes(&outcome).unwrap_or(ReplyOutcome::Unknown),
+            Err(CallError::NoLink) if self.router.was_suspected(broker, SUSPICION_TIMEOUT) => {
+                postpone(encoded)
+            }
             Err(CallError::NoLink) => ReplyOutcome::NoRecipient,
             Err(CallError::Full) => ReplyOutcome::MailboxFull,
             Err(CallError::Unknown) => ReplyOutcome::Unknown,

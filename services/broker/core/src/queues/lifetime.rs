@@ -16,11 +16,16 @@ use crate::catalog::{delete_queues, delete_retired};
 use crate::directory::QueueHandle;
 use crate::error::{AdminError, LogError, MessageError};
 use crate::replicas::NextRun;
+use crate::route::peer_probe::SUSPICION_TIMEOUT;
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
 use crate::storage::state_machine::QueueMachine;
 
 /// Interval between checks of an unused queue that is kept as a dead-letter queue.
 const DEAD_LETTER_QUEUE_RECHECK_MS: Millis = 5_000;
+/// Interval between checks of an unused queue whose consumers may return.
+const CONSUMER_RECHECK_MS: Millis = 1_000;
+/// The time that a broker has to register its consumers when it responds again.
+const RETURN_GRACE: Duration = Duration::from_secs(15);
 
 /// The conditions under which a queue is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,10 +80,11 @@ impl Op for LifetimeRequest {
         configure_queue(&ctx).await?;
         let now = ctx.node().now_ms();
         let is_declaration = matches!(self, Self::Declare);
+        let is_kept = may_regain_consumers(&ctx).await?;
         let read = ctx.group.local(move |machine: &mut QueueMachine| {
             let queue = &mut machine.state;
             queue.advance(now);
-            let has_ended = queue.lifetime_step(now) == LifetimeStep::Seal;
+            let has_ended = queue.lifetime_step(now) == LifetimeStep::Seal && !is_kept;
             if is_declaration && !has_ended {
                 queue.note_declaration(now);
             }
@@ -162,6 +168,9 @@ pub(crate) async fn execute_step(
         LifetimeStep::Seal | LifetimeStep::Delete if is_dead_letter_queue(ctx) => {
             Ok(Some(now + DEAD_LETTER_QUEUE_RECHECK_MS))
         }
+        LifetimeStep::Seal if may_regain_consumers(ctx).await? => {
+            Ok(Some(now + CONSUMER_RECHECK_MS))
+        }
         LifetimeStep::Seal => {
             propose(ctx, &QueueControl::Seal { unless_stored: None }).await?;
             Ok(Some(now))
@@ -190,6 +199,17 @@ pub(crate) async fn wind_up(ctx: &OpContext<QueueHandle>) -> Result<NextRun, Mes
     }
     // Every entry of a sealed queue wakes its task.
     Ok(NextRun::Eager(None))
+}
+
+/// Returns true if the queue may still have consumers on a broker that is paused or partitioned.
+async fn may_regain_consumers(ctx: &OpContext<QueueHandle>) -> Result<bool, MessageError> {
+    let router = &ctx.router;
+    if !router.other_brokers().into_iter().any(|node| router.was_suspected(node, RETURN_GRACE)) {
+        return Ok(false);
+    }
+    let since_ms = ctx.group.local(|machine| machine.state.consumers_in_doubt_since()).await?;
+    let Some(since_ms) = since_ms else { return Ok(false) };
+    Ok(Duration::from_millis(ctx.node().now_ms().saturating_sub(since_ms)) < SUSPICION_TIMEOUT)
 }
 
 fn postponed(error: AdminError) -> LogError {

@@ -105,7 +105,7 @@ impl Session {
         self.id
     }
 
-    /// Resolves if the cluster took this broker for dead and deleted an exclusive queue of the session.
+    /// Resolves if the cluster took this broker for dead and may have deleted a queue of the session.
     /// The client must then reconnect.
     pub fn evicted(&self) -> WaitForCancellationFutureOwned {
         self.evicted.clone().cancelled_owned()

@@ -5,20 +5,22 @@
 
 use std::time::Duration;
 
+use consensus::NodeId;
 use messaging::catalog::{CATALOG, QueueChange};
 use serde::{Deserialize, Serialize};
 
 use super::{SessionId, Sessions};
 use crate::catalog::{delete_queues, remove_queues};
 use crate::directory::QueueHandle;
-use crate::error::{AdminError, LogError, MessageError};
+use crate::error::AdminError;
 use crate::retry::Backoff;
 use crate::route::{OpKind, PeerRequest};
 
 /// The time for which the owner's broker may not have noticed yet that the connection has ended.
 const CLOSE_GRACE: Duration = Duration::from_millis(250);
-/// The time to establish whether the owner's broker runs. If it stays unknown, the owner keeps its queue.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time to establish whether the owner's broker runs, which suffices for the catalog to mark it
+/// down. If it stays unknown, the owner keeps its queue.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 const BACKOFF: Backoff = Backoff::constant_ms(50);
 
 /// Asks a broker whether one of its sessions is open.
@@ -29,8 +31,7 @@ pub(crate) struct SessionQuery {
 
 impl PeerRequest for SessionQuery {
     const KIND: OpKind = OpKind::SessionQuery;
-    /// A retry is harmless, but the caller must tell a refused connection from a missing response.
-    const IDEMPOTENT: bool = false;
+    const IDEMPOTENT: bool = true;
     type Reply = bool;
 }
 
@@ -43,7 +44,7 @@ impl SessionQuery {
 enum OwnerState {
     Open,
     Closed,
-    /// The owner's broker accepts no connections, or was removed.
+    /// The owner's broker has stopped, was removed, or is marked down.
     BrokerDown,
 }
 
@@ -72,7 +73,6 @@ impl Sessions {
 
     async fn owner_state(&self, session: SessionId) -> OwnerState {
         let broker = session.broker();
-        let peers = &self.router.peers;
         let grace_end = self.node.clock.now() + CLOSE_GRACE;
         loop {
             let is_open = if broker == self.node.id() {
@@ -83,13 +83,18 @@ impl Sessions {
             match is_open {
                 Ok(false) => return OwnerState::Closed,
                 Ok(true) if self.node.clock.now() >= grace_end => return OwnerState::Open,
-                Err(MessageError::Log(LogError::Unreachable { .. }, _))
-                    if peers.is_unresponsive(broker) || peers.name(broker).is_none() =>
-                {
-                    return OwnerState::BrokerDown;
-                }
+                Err(_) if self.is_down(broker).await => return OwnerState::BrokerDown,
                 Ok(true) | Err(_) => BACKOFF.sleep().await,
             }
         }
+    }
+
+    /// A timeout is no proof, because only the link between the two brokers may have failed.
+    async fn is_down(&self, broker: NodeId) -> bool {
+        if self.router.has_stopped(broker) {
+            return true;
+        }
+        let Ok(catalog) = self.node.local_catalog().await else { return false };
+        catalog.brokers().get(&broker).is_none_or(|entry| !entry.up)
     }
 }

@@ -13,13 +13,18 @@ use chassis::jobs::Job;
 use consensus::{GroupId, NodeId};
 use messaging::catalog::{Catalog, QueueChange};
 use messaging::ids::Name;
+use runtime::Spawn as _;
+use tokio::time::Instant;
 
 use super::Sessions;
 use crate::catalog::{delete_queues, remove_queues};
 use crate::error::AdminError;
+use crate::route::peer_probe::SUSPICION_TIMEOUT;
 
-/// The time for which a broker must be marked down before it is evicted.
-const EVICTION_DELAY_MS: u64 = 5_000;
+/// The time for which a stopped broker must be marked down before it is evicted.
+const EVICTION_DELAY: Duration = Duration::from_secs(5);
+/// The longest pause of this process after which its consumers can register again in time.
+const MAX_PAUSE: Duration = SUSPICION_TIMEOUT.saturating_sub(Duration::from_secs(10));
 /// Interval between passes while there are exclusive queues.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of queues that one entry deletes.
@@ -38,6 +43,22 @@ struct Ownership {
 impl Sessions {
     pub(crate) fn spawn_sweeper(self: &Arc<Self>) {
         self.node.jobs.spawn("session_sweeper", |job| self.clone().sweep_periodically(job));
+        let evicting = self.clone().evict_after_pauses();
+        self.node.tasks.spawn_until("evict_after_pauses", self.node.stop.clone(), evicting);
+    }
+
+    /// Evicts all sessions after a pause in which the other brokers may have deleted their auto-delete
+    /// queues. Clients declare those again after a reconnect, but most ignore a cancelled consumer.
+    async fn evict_after_pauses(self: Arc<Self>) {
+        loop {
+            let before = Instant::now();
+            tokio::time::sleep(PASS_INTERVAL).await;
+            if before.elapsed() > MAX_PAUSE && !self.router.other_brokers().is_empty() {
+                for session in self.table().values() {
+                    session.evicted.cancel();
+                }
+            }
+        }
     }
 
     async fn sweep_periodically(self: Arc<Self>, job: Job) {
@@ -102,8 +123,10 @@ impl Sessions {
     }
 
     fn must_evict(&self, catalog: &Catalog, broker: NodeId) -> bool {
+        let delay =
+            if self.router.has_stopped(broker) { EVICTION_DELAY } else { SUSPICION_TIMEOUT };
         let is_dead = catalog.brokers().get(&broker).is_none_or(|entry| {
-            entry.down_for(self.node.now_ms()).is_some_and(|ms| ms >= EVICTION_DELAY_MS)
+            entry.down_for(self.node.now_ms()).is_some_and(|ms| Duration::from_millis(ms) >= delay)
         });
         is_dead && self.node.catalog.leadership().borrow().is_here
     }
