@@ -4,25 +4,12 @@ Usage: copier.py BOOTSTRAP TOKEN NAME. NAME is also the group and the transactio
 that needs a new producer. java/Copier.java and go/copier do the same.
 """
 
-import signal
 import sys
 from typing import Any
 
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 
 RECORDS_PER_TRANSACTION = 10
-HANG_SECONDS = 20
-
-
-def send_offsets(producer: Producer, consumer: Consumer, offsets: list[TopicPartition]) -> None:
-    """Ends the process if the call hangs, as the guide to transactions advises.
-
-    After the group's coordinator has failed, librdkafka may never send the request:
-    https://github.com/confluentinc/librdkafka/issues/5511
-    """
-    signal.alarm(HANG_SECONDS)
-    producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
-    signal.alarm(0)
 
 
 def copy(producer: Producer, consumer: Consumer, name: str, messages: list[Message]) -> None:
@@ -33,7 +20,7 @@ def copy(producer: Producer, consumer: Consumer, name: str, messages: list[Messa
             producer.produce(f"{name}.{suffix}", message.value(), partition=message.partition())
         positions[message.partition()] = message.offset() + 1
     offsets = [TopicPartition("app.input", partition, offset) for partition, offset in positions.items()]
-    send_offsets(producer, consumer, offsets)
+    producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
     while True:
         try:
             return producer.commit_transaction()

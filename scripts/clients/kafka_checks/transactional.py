@@ -1,10 +1,8 @@
 """Transactional producers and a `read_committed` consumer in the soak run."""
 
 import random
-import sys
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from typing import Any
 
 from confluent_kafka import (
@@ -26,7 +24,6 @@ CALL_TIMEOUT_SECONDS = 10
 INTERVAL_SECONDS = 0.2
 ABORTED_SHARE = 0.2
 ABANDONED_SHARE = 0.05
-HANG_SECONDS = 30
 
 
 def retry(call: Callable[[], object]) -> None:
@@ -82,10 +79,9 @@ class TransactionalProducer:
         try:
             for partition in range(PARTITIONS):
                 producer.produce(TOPIC, value_of(self.name, number), partition=partition)
-            if not self.send_offset(producer, number):
-                print(f"{self.name} replaces a producer that hangs while it sends an offset", file=sys.stderr)
-                self.producer = None
-                return
+            offsets = [TopicPartition(TOPIC, 0, number)]
+            group = self.consumer.consumer_group_metadata()
+            retry(lambda: producer.send_offsets_to_transaction(offsets, group, CALL_TIMEOUT_SECONDS))
             producer.flush(CALL_TIMEOUT_SECONDS)
 
             choice = random.random()
@@ -103,30 +99,6 @@ class TransactionalProducer:
                 raise
         retry(lambda: producer.abort_transaction(CALL_TIMEOUT_SECONDS))
         self.outcomes[number] = Outcome.ABORTED
-
-    def send_offset(self, producer: Producer, number: int) -> bool:
-        """Returns false if the call hangs.
-
-        If librdkafka has removed the broker that it has cached as the group's coordinator, the call ignores its
-        timeout: https://github.com/confluentinc/librdkafka/issues/5511
-        """
-        offsets = [TopicPartition(TOPIC, 0, number)]
-        group = self.consumer.consumer_group_metadata()
-        outcome: Future[None] = Future()
-
-        def send() -> None:
-            try:
-                retry(lambda: producer.send_offsets_to_transaction(offsets, group, CALL_TIMEOUT_SECONDS))
-                outcome.set_result(None)
-            except KafkaException as exception:
-                outcome.set_exception(exception)
-
-        threading.Thread(target=send, daemon=True).start()
-        try:
-            outcome.result(HANG_SECONDS)
-        except TimeoutError:
-            return False
-        return True
 
     def suspend(self, seconds: float) -> None:
         """Waits for a new commit first."""
