@@ -51,6 +51,8 @@ def minority(*cables: Cable) -> Iterator[list[str]]:
                 ip(f"address add {host}/24 dev {cable.name}", side)
                 ip(f"link set {cable.name} up", side)
                 ip("link set lo up", side)
-        yield launcher
-        for cable in cables:
-            ip(f"link delete {cable.name}")
+        try:
+            yield launcher
+        finally:
+            for cable in cables:
+                ip(f"link delete {cable.name}")

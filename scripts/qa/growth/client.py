@@ -25,7 +25,8 @@ class RequestError(Exception):
 class Client:
     """The client of one node. Several threads can use it at the same time."""
 
-    def __init__(self, port: int, token: str | None) -> None:
+    def __init__(self, port: int, token: str | None, host: str = "127.0.0.1") -> None:
+        self.host = host
         self.port = port
         self.headers = {} if token is None else {"authorization": f"Bearer {token}"}
         self.idle_connections: queue.SimpleQueue[http.client.HTTPConnection] = queue.SimpleQueue()
@@ -35,7 +36,7 @@ class Client:
         try:
             connection = self.idle_connections.get_nowait()
         except queue.Empty:
-            connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_SECONDS)
+            connection = http.client.HTTPConnection(self.host, self.port, timeout=TIMEOUT_SECONDS)
         try:
             yield connection
         except BaseException:
