@@ -9,6 +9,7 @@ import json
 import math
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -65,6 +66,17 @@ def selected_services(row: Row, arguments: argparse.Namespace) -> list[str]:
     return [service for service in row.services if service in (arguments.service or SERVICES)]
 
 
+def await_result(process: subprocess.Popen[bytes], directory: Path, timeout_seconds: float) -> Result:
+    try:
+        status = process.wait(timeout_seconds)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        return Result(f"no result after {timeout_seconds:.0f} s", meets_target=False)
+    if status != 0:
+        return Result(f"no result: the measurement exited with status {status}", meets_target=False)
+    return Result(**json.loads((directory / RESULT_FILE).read_text()))
+
+
 def measure(name: str, arguments: argparse.Namespace, service: str) -> Result:
     """Runs one case in namespaces of its own, so that the kernel stops its nodes and clients however it ends."""
     options = {option.name: getattr(arguments, option.name) for option in dataclasses.fields(Options)}
@@ -74,14 +86,9 @@ def measure(name: str, arguments: argparse.Namespace, service: str) -> Result:
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as path, tempfile.TemporaryFile("w+") as output:
         directory = Path(path)
         worker = [sys.executable, "-u", "-m", "clients.progress.worker", name, service, path, json.dumps(options)]
-        try:
-            command = [*namespaces.UNSHARE, *worker]
-            subprocess.run(command, stdout=output, stderr=output, env=environment, timeout=timeout_seconds, check=True)
-            result = Result(**json.loads((directory / RESULT_FILE).read_text()))
-        except subprocess.TimeoutExpired:
-            result = Result(f"no result after {timeout_seconds:.0f} s", meets_target=False)
-        except subprocess.CalledProcessError as error:
-            result = Result(f"no result: the measurement exited with status {error.returncode}", meets_target=False)
+        command = [*namespaces.UNSHARE, *worker]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=output, env=environment) as process:
+            result = await_result(process, directory, timeout_seconds)
         if arguments.logs:
             for logs in directory.glob("*/log"):
                 shutil.copytree(logs, arguments.logs / f"{name}-{service}" / logs.parent.name, dirs_exist_ok=True)
@@ -95,6 +102,8 @@ def main() -> int:
     arguments = parse_arguments()
     if not namespaces.available():
         sys.exit("error: cannot create user and network namespaces; allow them, or run the benchmark as root")
+    # After a KeyboardInterrupt, the thread pool would wait for the running cases.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
     table = ["| Situation | Target | Service | Result |", "| --- | --- | --- | --- |"]
     has_missed = False
     for name in arguments.rows:

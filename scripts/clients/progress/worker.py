@@ -5,6 +5,7 @@ import json
 import os
 import resource
 import sys
+import threading
 import traceback
 from pathlib import Path
 
@@ -16,9 +17,16 @@ from .rows import ROWS
 LOG_TAIL_LINES = 4
 
 
+def exit_with_parent() -> None:
+    """The standard input is a pipe that the parent holds open. `unshare` forwards no signals."""
+    sys.stdin.read()
+    os._exit(1)
+
+
 def main(row: str, service: str, directory: str, options: str) -> int:
     # Linux shares the CPUs among sessions, and each node has its own. A build in the same shell must not stall clients.
     os.setsid()
+    threading.Thread(target=exit_with_parent, daemon=True).start()
     namespaces.enable_loopback()
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))

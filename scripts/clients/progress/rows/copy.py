@@ -2,6 +2,7 @@
 
 import os
 import time
+from contextlib import ExitStack
 
 from qa.growth.client import concurrently
 from qa.growth.cost import MIB
@@ -33,21 +34,22 @@ def measure(case: Case) -> Result:
         started = time.monotonic()
         concurrently(backlog_bytes // VALUE_BYTES, write, WRITERS)
         print(f"{lagging.name} has missed {case.options.copy_mib} MiB in {time.monotonic() - started:.0f} s")
-        # The load may have caused an election.
-        leader = cluster.leader()
-        [survivor] = [node for node in cluster.peers_of(leader) if node is not lagging]
         before = lagging.host.received_bytes()
 
         def copied_share() -> float:
             return (lagging.host.received_bytes() - before) / backlog_bytes
 
-        with Probes(cluster, [survivor.url]) as probes:
-            probes.warm_up()
+        with ExitStack() as stack:
+            # The leadership can move during the copy, so either node may be the survivor.
+            writers = {node: stack.enter_context(Probes(cluster, [node.url])) for node in cluster.peers_of(lagging)}
+            for probes in writers.values():
+                probes.warm_up()
             cluster.start_again(lagging)
             timeout_seconds = case.options.timeout_seconds
             wait_until("the copy is under way", lambda: copied_share() >= SHARE_BEFORE_KILL, timeout_seconds)
-            if cluster.leader() is not leader:
-                raise RuntimeError(f"{leader.name} has lost its leadership during the copy")
+            leader = cluster.leader()
+            writers.pop(leader).stopped.set()
+            [(survivor, probes)] = writers.items()
             since = time.monotonic()
             leader.process.kill()
             if copied_share() >= 1:
