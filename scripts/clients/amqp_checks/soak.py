@@ -8,13 +8,16 @@ import operator
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import pika
 from pika.exceptions import AMQPError, ChannelClosedByBroker, NackError, UnroutableError
+from qa.progress import Counters, require_progress
 from qa.servers import wait_until
 
 EXCHANGE = "soak.events"
@@ -53,6 +56,8 @@ class Load:
     def __init__(self, addresses: str, token: str) -> None:
         self.urls = [f"amqp://guest:{token}@{address}?heartbeat=10" for address in addresses.split(",")]
         self.history = History()
+        self.confirms: Counter[str] = Counter()
+        """The confirmed messages of the publisher at each URL."""
         self.numbers = itertools.count()
         self.temporary_queues: set[str] = set()
         """The queues that the server must delete by itself."""
@@ -70,7 +75,7 @@ class Load:
                 channel.queue_bind(queue, EXCHANGE, "order.#")
         for url in self.urls:
             threading.Thread(target=self.consume, args=(url,), daemon=True).start()
-            for work in (self.publish, self.use_temporary_queue):
+            for work in (partial(self.publish, url), self.use_temporary_queue):
                 self.busy.append(threading.Lock())
                 threading.Thread(target=self.repeat, args=(work, url, self.busy[-1]), daemon=True).start()
 
@@ -88,7 +93,7 @@ class Load:
                         work(channel)
             time.sleep(THINK_SECONDS)
 
-    def publish(self, channel: Any) -> None:
+    def publish(self, url: str, channel: Any) -> None:
         channel.confirm_delivery()
         while self.is_running.is_set():
             number = next(self.numbers)
@@ -96,6 +101,7 @@ class Load:
             try:
                 channel.basic_publish(EXCHANGE, "order.created", b"%d" % number, mandatory=True)
                 self.history.confirmed.add(number)
+                self.confirms[url] += 1
             except UnroutableError:
                 self.history.returned.add(number)
             except NackError:
@@ -132,6 +138,11 @@ class Load:
 
     def progress(self) -> list[int]:
         return [len(self.history.confirmed), *map(len, self.history.received.values())]
+
+    def counters(self, healthy: list[int]) -> Counters:
+        """The consumers of a queue count as one client, because they compete for its messages."""
+        publishers = {f"the publisher on broker {node}": self.confirms[self.urls[node]] for node in healthy}
+        return publishers | {f"the consumers of {queue}": len(self.history.received[queue]) for queue in QUEUES}
 
     def await_progress(self) -> None:
         before = self.progress()
@@ -182,9 +193,14 @@ def main() -> None:
     load = Load(*sys.argv[1:])
     print("started", flush=True)
     for command in sys.stdin:
-        if command.strip() == "resume":
-            load.is_running.set()
-        print("resumed" if command.strip() == "resume" else load.suspend_and_check(), flush=True)
+        match command.split():
+            case ["resume"]:
+                load.is_running.set()
+                print("resumed", flush=True)
+            case ["progress", *healthy]:
+                print(require_progress(partial(load.counters, [int(node) for node in healthy])), flush=True)
+            case _:
+                print(load.suspend_and_check(), flush=True)
 
 
 if __name__ == "__main__":

@@ -9,8 +9,9 @@ from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from qa.progress import Counters, require_progress
 from qa.servers import wait_until
-from qa.transaction_history import PARTITIONS, Log
+from qa.transaction_history import PARTITIONS, Log, Outcome
 
 from . import pipelining, transactional
 
@@ -106,6 +107,18 @@ class Load:
         reader.close()
         return log
 
+    def counters(self) -> Counters:
+        """Counts each partition separately, because a faulty broker leads only some of them."""
+        counters = {"the Java producers": len(self.java_producers.acknowledged)}
+        for producer in self.transactions.producers:
+            counters[producer.name] = producer.outcomes.count(Outcome.COMMITTED)
+        for partition in range(PARTITIONS):
+            counters[f"the producer of partition {partition}"] = len(self.acknowledged[partition])
+            counters[f"the consumer of partition {partition}"] = len(self.consumed[partition])
+            counters[f"the offset commits of partition {partition}"] = self.committed[partition]
+            counters[f"the transaction reader of partition {partition}"] = len(self.transactions.followed[partition])
+        return counters
+
     def suspend_and_check_java_producers(self) -> None:
         self.java_producers.suspend(WAIT_SECONDS)
         if errors := self.java_producers.errors(self.read_log(pipelining.TOPIC)):
@@ -143,9 +156,14 @@ def main() -> None:
     load = Load(*sys.argv[1:])
     print("started", flush=True)
     for command in sys.stdin:
-        if command.strip() == "resume":
-            load.resume()
-        print("resumed" if command.strip() == "resume" else load.suspend_and_check(), flush=True)
+        match command.split():
+            case ["resume"]:
+                load.resume()
+                print("resumed", flush=True)
+            case ["progress", *_]:
+                print(require_progress(load.counters), flush=True)
+            case _:
+                print(load.suspend_and_check(), flush=True)
 
 
 if __name__ == "__main__":

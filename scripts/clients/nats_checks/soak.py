@@ -6,14 +6,16 @@
 import asyncio
 import itertools
 import sys
-from collections import deque
+from collections import Counter, deque
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 import nats
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
+from qa.progress import Counters, require_progress
 
 from .fixture import await_probe, echo, eventually
 
@@ -79,6 +81,9 @@ class Load:
         self.history = History()
         self.numbers = itertools.count()
         self.sessions: dict[int, Session] = {}
+        self.publisher_brokers: dict[int, int] = {}
+        self.flows: Counter[tuple[int | None, int]] = Counter()
+        """The deliveries, by the brokers of the publisher and of the subscriber."""
         self.retired: set[str] = set()
         """The subjects whose responder has unsubscribed or disconnected since the last check."""
         self.checked_subjects = 0
@@ -98,7 +103,9 @@ class Load:
 
     async def work(self, broker: int, session: Session) -> None:
         async def on_event(message: Msg) -> None:
-            self.history.receive(broker, *map(int, message.data.split()))
+            publisher, number = map(int, message.data.split())
+            self.history.receive(broker, publisher, number)
+            self.flows[self.publisher_brokers.get(publisher), broker] += 1
 
         async def on_job(message: Msg) -> None:
             self.history.receive_job(*map(int, message.data.split()))
@@ -109,6 +116,7 @@ class Load:
             for _ in range(RESPONDERS):
                 await self.add_responder(session)
             self.sessions[broker] = session
+            self.publisher_brokers[session.publisher] = broker
             for burst in itertools.count():
                 for number in range(burst * BURST, (burst + 1) * BURST):
                     self.history.sent[session.publisher] = number + 1
@@ -127,6 +135,10 @@ class Load:
         number = next(self.numbers)
         group = "instances" if number % 2 else ""
         session.responders.append(await session.client.subscribe(f"soak.service.{number}", group, echo))
+
+    def counters(self, healthy: list[int]) -> Counters:
+        pairs = itertools.product(healthy, healthy)
+        return {f"the messages from broker {source} to {sink}": self.flows[source, sink] for source, sink in pairs}
 
     async def await_progress(self) -> None:
         """Waits until the subscriber of each broker has received a new message from the publisher of each broker."""
@@ -168,11 +180,15 @@ async def main() -> None:
     await load.await_progress()
     print("started", flush=True)
     while command := await asyncio.to_thread(sys.stdin.readline):
-        if command.strip() == "resume":
-            load.resume()
-            print("resumed", flush=True)
-        else:
-            print(await load.suspend_and_check(), flush=True)
+        match command.split():
+            case ["resume"]:
+                load.resume()
+                print("resumed", flush=True)
+            case ["progress", *healthy]:
+                counters = partial(load.counters, [int(node) for node in healthy])
+                print(await asyncio.to_thread(require_progress, counters), flush=True)
+            case _:
+                print(await load.suspend_and_check(), flush=True)
 
 
 if __name__ == "__main__":

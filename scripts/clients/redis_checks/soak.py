@@ -8,8 +8,10 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 
 import redis
+from qa.progress import Counters, require_progress
 from qa.servers import wait_until
 
 from .cluster import accepts_writes, find_primary
@@ -26,13 +28,15 @@ class Load:
         self.sentinels = [(host, int(port)) for host, port in (it.split(":") for it in addresses.split(","))]
         self.token = token
         self.sums: list[int] = []
+        self.increments = [0] * CLIENTS
         self.unknown: list[Exception] = []
         self.holds: list[tuple[float, float]] = []
         """The periods in which a client was certain to hold the lock."""
         self.is_running = threading.Event()
         self.is_running.set()
         self.queues = QueueLoad(self.sentinels, token)
-        works = [*[self.count, self.hold] * CLIENTS, *self.queues.works()]
+        counting = [partial(self.count, index) for index in range(CLIENTS)]
+        works = [*counting, *[self.hold] * CLIENTS, *self.queues.works()]
         self.busy = [threading.Lock() for _ in works]
         for work, busy in zip(works, self.busy, strict=True):
             threading.Thread(target=self.repeat, args=(work, busy), daemon=True).start()
@@ -45,9 +49,10 @@ class Load:
                     work(client)
             time.sleep(THINK_SECONDS)
 
-    def count(self, client: redis.Redis) -> None:
+    def count(self, index: int, client: redis.Redis) -> None:
         try:
             self.sums.append(client.incr("redis:counter"))
+            self.increments[index] += 1
         except redis.RedisError as error:
             if not changed_nothing(error):
                 self.unknown.append(error)
@@ -70,6 +75,17 @@ class Load:
 
     def progress(self) -> list[int]:
         return [len(self.sums), len(self.holds), *self.queues.progress()]
+
+    def counters(self) -> Counters:
+        """Clients that compete for a lock or for jobs count as one."""
+        return {f"counter client {index}": count for index, count in enumerate(self.increments)} | {
+            "the lock holders": len(self.holds),
+            "the queue's producer": len(self.queues.queue.acknowledged),
+            "the queue's workers": len(self.queues.queue.removed_at),
+            "the stream's producer": len(self.queues.stream.added),
+            "the stream's consumers": len(self.queues.stream.acknowledged_at),
+            "the stream's reader": len(self.queues.stream.read),
+        }
 
     def await_progress(self) -> None:
         before = self.progress()
@@ -97,9 +113,14 @@ def main() -> None:
     load = Load(*sys.argv[1:])
     print("started", flush=True)
     for command in sys.stdin:
-        if command.strip() == "resume":
-            load.is_running.set()
-        print("resumed" if command.strip() == "resume" else load.suspend_and_check(), flush=True)
+        match command.split():
+            case ["resume"]:
+                load.is_running.set()
+                print("resumed", flush=True)
+            case ["progress", *_]:
+                print(require_progress(load.counters), flush=True)
+            case _:
+                print(load.suspend_and_check(), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-//! The network between the members, with partitions and latency.
+//! The network between the members, with partitions, latency and bandwidth limits.
 //!
 //! Where network namespaces are available, each member has its own and a partition really drops
 //! packets. Otherwise, and for latency, the members communicate through [`proxies`].
@@ -82,6 +82,27 @@ impl Network {
         match self {
             Self::Namespaces(_) => panic!("latency requires {:?} links", Kind::Slowable),
             Self::Proxies(proxies) => proxies.slow(link, delay, jitter),
+        }
+    }
+
+    /// Limits each direction between `member` and its `peers` until [`Network::unthrottle`].
+    ///
+    /// In namespaces, the connections share the bandwidth. A proxy gives it to each connection.
+    pub(crate) fn throttle(&self, member: usize, peers: &[usize], kbit_per_second: u32) {
+        match self {
+            Self::Namespaces(namespaces) => namespaces.throttle(member, peers, kbit_per_second),
+            Self::Proxies(proxies) => {
+                for link in peers.iter().flat_map(|peer| between(member, *peer)) {
+                    proxies.throttle(link, kbit_per_second);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn unthrottle(&self, member: usize) {
+        match self {
+            Self::Namespaces(namespaces) => namespaces.unthrottle(member),
+            Self::Proxies(proxies) => proxies.heal(),
         }
     }
 

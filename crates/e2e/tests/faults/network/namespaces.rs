@@ -1,7 +1,8 @@
 //! One network namespace per member, connected by a bridge in another namespace.
 //!
 //! A link is cut in one direction by a neighbour entry with an unused MAC address. The sender's
-//! packets are silently dropped, as with a dead cable, and only `ip` is required.
+//! packets are silently dropped, as with a dead cable, and only `ip` is required. A bandwidth limit
+//! also needs `tc`.
 
 use std::fs;
 use std::io::Write as _;
@@ -105,6 +106,33 @@ impl Namespaces {
         }
     }
 
+    /// Packets that match no filter, such as those of the clients, bypass the limit.
+    pub(crate) fn throttle(&self, member: usize, peers: &[usize], kbit_per_second: u32) {
+        for end in self.link_ends(member) {
+            end.tc("qdisc add", "root handle 1: htb");
+            end.tc("class add", &format!("parent 1: classid 1:1 htb rate {kbit_per_second}kbit"));
+            for peer in peers {
+                let selector = format!("{} {}", end.peer_field, self.address(host_part(*peer)));
+                let filter = format!("parent 1: protocol ip u32 match ip {selector} flowid 1:1");
+                end.tc("filter add", &filter);
+            }
+        }
+    }
+
+    pub(crate) fn unthrottle(&self, member: usize) {
+        for end in self.link_ends(member) {
+            end.tc("qdisc delete", "root");
+        }
+    }
+
+    fn link_ends(&self, member: usize) -> [LinkEnd; 2] {
+        let port = format!("p{member}");
+        [
+            LinkEnd { namespace: self.namespace(member), device: "eth0".into(), peer_field: "dst" },
+            LinkEnd { namespace: self.namespace("switch"), device: port, peer_field: "src" },
+        ]
+    }
+
     fn set_neighbours(&self, from: usize, macs: impl IntoIterator<Item = (usize, String)>) {
         let line = |(to, mac)| {
             let address = self.address(host_part(to));
@@ -128,6 +156,21 @@ impl Drop for Namespaces {
         remove(|name| name.starts_with(&self.prefix));
         // The interface disappears with the bridge, but not immediately.
         let _ = run(Command::new("ip").args(["link", "delete", &self.host]));
+    }
+}
+
+/// One end of the veth pair between a member and the bridge.
+struct LinkEnd {
+    namespace: String,
+    device: String,
+    /// The IP header field that has the peer's address in the packets that this end sends.
+    peer_field: &'static str,
+}
+
+impl LinkEnd {
+    fn tc(&self, action: &str, arguments: &str) {
+        let line = format!("-netns {} {action} dev {} {arguments}", self.namespace, self.device);
+        run(Command::new("tc").args(line.split(' '))).expect("the kernel has HTB and u32 filters");
     }
 }
 

@@ -75,6 +75,11 @@ impl Proxies {
         self.shared.flows[from][to].send_replace(LinkState::Latency { delay, jitter });
     }
 
+    pub(crate) fn throttle(&self, Link { from, to }: Link, kbit_per_second: u32) {
+        let kib_per_second = kbit_per_second * 1000 / 8 / 1024;
+        self.shared.flows[from][to].send_replace(LinkState::Throttled(kib_per_second));
+    }
+
     pub(crate) fn heal(&self) {
         for flow in self.shared.flows.iter().flatten() {
             flow.send_replace(LinkState::Open);

@@ -24,6 +24,8 @@ pub(super) enum Fault {
     FullDisk,
     /// The node cannot send to its peers, or cannot receive from them.
     OneWayCut,
+    /// The links between the node and its peers have little bandwidth.
+    SlowLink,
     /// A bit flips in the log of a running node.
     BitRot,
     /// A bit flips in the log of a node that has crashed.
@@ -36,13 +38,14 @@ pub(super) enum Fault {
     ForcedRecovery,
 }
 
-pub(super) const FAULTS: [(&str, Fault); 13] = [
+pub(super) const FAULTS: [(&str, Fault); 14] = [
     ("kill", Fault::Kill),
     ("pause", Fault::Pause),
     ("hung-disk", Fault::HungDisk),
     ("slow-disk", Fault::SlowDisk),
     ("full-disk", Fault::FullDisk),
     ("one-way-cut", Fault::OneWayCut),
+    ("slow-link", Fault::SlowLink),
     ("bit-rot", Fault::BitRot),
     ("flipped-bit", Fault::FlippedBit),
     ("shortened-file", Fault::ShortenedFile),
@@ -53,6 +56,10 @@ pub(super) const FAULTS: [(&str, Fault); 13] = [
 ];
 
 pub(super) const SLOW_SYNC_MS: u32 = 300;
+const SLOW_LINK_KBIT_PER_SECOND: u32 = 10_000;
+/// The writes of a burst, which occupies a slow link for 10 s.
+const BURST_WRITES: usize = 16;
+const BURST_VALUE_BYTES: usize = 800_000;
 /// The unit in which two copies of a segment are compared.
 const BLOCK_BYTES: usize = 4096;
 
@@ -73,13 +80,16 @@ impl Soak {
                 });
                 let cut = || links.for_each(|link| self.cluster.network.cut(link));
                 self.require_withdrawal(service, node, cut).await;
+                self.await_progress_beside(service, node).await;
                 self.cluster.network.heal();
             }
             Fault::HungDisk => {
                 self.require_withdrawal(service, node, || self.delay_syncs(node, u32::MAX)).await;
+                self.await_progress_beside(service, node).await;
                 self.delay_syncs(node, 0);
             }
             Fault::SlowDisk => self.slow_disk(service, node).await,
+            Fault::SlowLink => self.slow_link(service, node).await,
             Fault::FullDisk => self.fill_disk(service, node).await,
             Fault::BitRot => self.rot(node).await,
             Fault::FlippedBit | Fault::ShortenedFile => self.damage(fault, service, node).await,
@@ -88,7 +98,7 @@ impl Soak {
                 for node in service.nodes() {
                     self.await_redundancy(service).await;
                     assert!(self.cluster.members[node].terminate().await.success());
-                    self.await_writes(service, service.peers_of(node)).await;
+                    self.await_progress_beside(service, node).await;
                     self.cluster.spawn(node);
                 }
             }
@@ -99,7 +109,7 @@ impl Soak {
     async fn survive(&mut self, fault: nemesis::Fault, service: Service, node: usize) {
         fault.inject(&mut self.cluster).await;
         sleep(Duration::from_millis(self.rng.range(0..8000))).await;
-        self.await_writes(service, service.peers_of(node)).await;
+        self.await_progress_beside(service, node).await;
         fault.heal(&mut self.cluster).await;
     }
 
@@ -133,11 +143,10 @@ impl Soak {
             require(timeout(Duration::from_secs(1), end).await.is_ok(), &path)
         })
         .await;
-        self.await_writes(service, service.peers_of(node)).await;
     }
 
     /// A slow node stays ready for longer than the detection of a hung disk takes.
-    async fn slow_disk(&self, service: Service, node: usize) {
+    async fn slow_disk(&mut self, service: Service, node: usize) {
         self.delay_syncs(node, SLOW_SYNC_MS);
         for _ in 0..24 {
             // These writes fill a memtable, whose flush blocks the engine's reads for several syncs.
@@ -151,7 +160,25 @@ impl Soak {
             readiness(&self.clients.endpoints[node]).await.expect("a slow node stays ready");
         }
         self.await_writes(service, service.nodes()).await;
+        self.await_progress_beside(service, node).await;
         self.delay_syncs(node, 0);
+    }
+
+    /// The usual load takes half of the link, so the node catches up after a burst only if its peers
+    /// send few bytes twice.
+    async fn slow_link(&mut self, service: Service, node: usize) {
+        let peers: Vec<usize> = service.peers_of(node).collect();
+        self.cluster.network.throttle(node, &peers, SLOW_LINK_KBIT_PER_SECOND);
+        let endpoint = &self.clients.endpoints[peers[0]];
+        let body = self.rng.bytes(BURST_VALUE_BYTES);
+        for _ in 0..BURST_WRITES {
+            let write = async || text(bulk_request(service, endpoint).body(body.clone())).await;
+            until("a write of the burst succeeds", write).await;
+        }
+        self.await_progress_beside(service, node).await;
+        self.await_redundancy(service).await;
+        self.await_writes(service, service.nodes()).await;
+        self.cluster.network.unthrottle(node);
     }
 
     async fn fill_disk(&mut self, service: Service, node: usize) {
@@ -168,7 +195,7 @@ impl Soak {
             fails_with(endpoint, "/readyz", 503).await
         })
         .await;
-        self.await_writes(service, service.peers_of(node)).await;
+        self.await_progress_beside(service, node).await;
         self.cluster.disk(node).clear();
     }
 

@@ -5,12 +5,15 @@
 //!
 //! - `check`: waits for new acknowledgements, suspends the writes, and checks the whole history.
 //! - `resume`: continues the writes.
+//! - `progress INDEX...`: waits until each client advances, except those that stay with a node
+//!   whose index in the addresses is not listed.
 
 use std::ffi::OsString;
 use std::process::Stdio;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
+use tokio::time::Instant;
 
 use super::deployment::Service;
 use crate::member::Location;
@@ -110,6 +113,20 @@ impl Libraries {
         for library in self.of_service(service) {
             if let Some(summary) = library.command(b"check\n").await {
                 println!("  checked {summary}");
+            }
+        }
+    }
+
+    /// Waits until each client that can use one of the `healthy` nodes advances.
+    pub(super) async fn await_progress(&mut self, service: Service, healthy: &[usize]) {
+        let index = |node: &usize| (node - service.nodes().start).to_string();
+        let indexes: Vec<String> = healthy.iter().map(index).collect();
+        let command = format!("progress {}\n", indexes.join(" "));
+        for library in self.of_service(service) {
+            let started = Instant::now();
+            if let Some(clients) = library.command(command.as_bytes()).await {
+                let seconds = started.elapsed().as_secs_f64();
+                println!("  {}: {clients} advance within {seconds:.1} s", library.protocol);
             }
         }
     }

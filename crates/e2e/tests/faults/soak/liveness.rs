@@ -45,6 +45,13 @@ impl Soak {
         }
     }
 
+    /// Waits until the REST clients and the libraries advance while `faulty` has its fault.
+    pub(super) async fn await_progress_beside(&mut self, service: Service, faulty: usize) {
+        self.await_writes(service, service.peers_of(faulty)).await;
+        let healthy: Vec<usize> = service.peers_of(faulty).collect();
+        self.libraries.await_progress(service, &healthy).await;
+    }
+
     /// Waits until all nodes are ready and the service again tolerates the loss of any of them.
     pub(super) async fn await_redundancy(&self, service: Service) {
         until("all nodes are ready and safe to stop", async || {

@@ -85,6 +85,7 @@ impl Soak {
         writer.prepare().await;
         self.cluster.members[node].kill().await;
         writer.write(MISSED_WRITES).await;
+        self.await_progress_beside(service, node).await;
 
         self.delay_syncs(node, SLOW_SYNC_MS);
         self.cluster.spawn(node);
