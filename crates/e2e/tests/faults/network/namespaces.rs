@@ -22,6 +22,8 @@ const NET: [u8; 2] = [198, 18];
 const HOST: u8 = 254;
 const PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+/// The longest wait of a packet on a throttled link.
+const QUEUE_MS: u32 = 400;
 /// A MAC address that no interface has.
 const UNUSED_MAC: &str = "02:51:00:00:00:ff";
 
@@ -111,6 +113,8 @@ impl Namespaces {
         for end in self.link_ends(member) {
             end.tc("qdisc add", "root handle 1: htb");
             end.tc("class add", &format!("parent 1: classid 1:1 htb rate {kbit_per_second}kbit"));
+            let queue_bytes = kbit_per_second / 8 * QUEUE_MS;
+            end.tc("qdisc add", &format!("parent 1:1 bfifo limit {queue_bytes}"));
             for peer in peers {
                 let selector = format!("{} {}", end.peer_field, self.address(host_part(*peer)));
                 let filter = format!("parent 1: protocol ip u32 match ip {selector} flowid 1:1");
