@@ -121,7 +121,7 @@ async fn requests_forwarded_to_unresponsive_primary_end_when_it_is_replaced() {
     let (cluster, old) = Cluster::elected(3).await;
     let next = (old + 1) % 3;
     assert_eq!(cluster.put(next, "key?ack=all", "1").await.status, 200);
-    cluster.link(old, testkit::Link::Paused);
+    cluster.link(old, Link::Paused);
     let (get, put, ()) = tokio::join!(
         cluster.get(next, "key?consistency=strong"),
         cluster.put(next, "other", "2"),
