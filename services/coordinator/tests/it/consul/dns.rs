@@ -184,7 +184,7 @@ async fn answers_for_large_service_vary_and_follow_every_change() {
         consul.register(instance).await;
     }
     let mut seen = std::collections::BTreeSet::new();
-    testkit::eventually("every address has been returned", async || {
+    eventually("every address has been returned", async || {
         let mut addresses = data(&consul.udp(name, RecordType::A, None).await.answers);
         addresses.dedup();
         assert_eq!(addresses.len(), 3);
