@@ -35,7 +35,7 @@ pub(super) const UNPACED_COPIES: usize = 4;
 /// The size up to which a copy does not take turns.
 const UNPACED_BYTES: usize = 4 << 10;
 /// The time for which a message waits for an unavailable destination. It counts from its arrival, or from
-/// the last advance of the copies that take turns.
+/// the last advance of its fan-out.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF: Backoff = Backoff::constant_ms(20);
 
@@ -138,6 +138,10 @@ impl Exchanges {
             Ok(permit) => permit,
             Err(error) => return finish_where(&mut batch, &Outcome::of_error(error), |_| true),
         };
+        let now = self.node.clock.now();
+        for copy in &batch {
+            copy.ticket.tally.note_turn(now);
+        }
         let stored = last.tally.stored();
         self.store_batch(key, batch).await;
         if let Some(permit) = permit.filter(|_| last.tally.stored() > stored) {
@@ -157,7 +161,7 @@ impl Exchanges {
         let mut admission = pin!(self.node.fan_out_window.admit(bytes as u64));
         loop {
             let remaining =
-                self.deadline(accepted_at).saturating_duration_since(self.node.clock.now());
+                self.turn_deadline(accepted_at).saturating_duration_since(self.node.clock.now());
             let waiting = timeout(remaining, &mut admission);
             match self.node.stop.run_until_cancelled(waiting).await {
                 Some(Ok(permit)) => return Ok(Some(permit)),
@@ -168,7 +172,7 @@ impl Exchanges {
         }
     }
 
-    fn deadline(&self, accepted_at: Instant) -> Instant {
+    fn turn_deadline(&self, accepted_at: Instant) -> Instant {
         let since_advance = self.node.fan_out_window.since_advance();
         let advanced_at = since_advance.and_then(|since| self.node.clock.now().checked_sub(since));
         accepted_at.max(advanced_at.unwrap_or(accepted_at)) + PUBLISH_TIMEOUT
@@ -180,11 +184,11 @@ impl Exchanges {
     /// After an unknown outcome, only a reply of the destination's state machine is certain.
     pub(super) fn propose_with_retries<T, F: Future<Output = Result<T, MessageError>>>(
         &self,
-        accepted_at: Instant,
+        ticket: &Ticket,
         is_numbered: bool,
         propose: impl FnMut() -> F,
     ) -> impl Future<Output = Result<T, MessageError>> {
-        let retry = self.node.retry_until(BACKOFF, self.deadline(accepted_at));
+        let retry = self.node.retry_until(BACKOFF, ticket.waiting_since() + PUBLISH_TIMEOUT);
         retry.idempotent(is_numbered).run(propose, classify)
     }
 }

@@ -68,14 +68,13 @@ impl Exchanges {
         if let Some(id) = &first.outgoing.dedup_id {
             let propose = || self.topics.append_with_id(topic, number, id, &first.record);
             let (appended, is_duplicate) =
-                Box::pin(self.propose_with_retries(first.accepted_at, true, propose)).await?;
+                Box::pin(self.propose_with_retries(first, true, propose)).await?;
             return Ok(Position::in_partition(appended, is_duplicate).collect());
         }
         let records: Vec<_> = copies.iter().map(topic_record).collect();
         let producer = self.next_producer();
         let propose = || self.topics.append_records(topic, number, producer.clone(), &records);
-        let (appended, _is_retry) =
-            self.propose_with_retries(first.accepted_at, true, propose).await?;
+        let (appended, _is_retry) = self.propose_with_retries(first, true, propose).await?;
         Ok(Position::in_partition(appended, false).collect())
     }
 
@@ -90,7 +89,7 @@ impl Exchanges {
         copies: &[PendingCopy],
     ) -> Result<Vec<Position>, MessageError> {
         let partition = topic.partition(number)?;
-        let accepted_at = copies[0].ticket.accepted_at;
+        let first = &copies[0].ticket;
         let all_ids: Vec<_> = copies.iter().map(dedup_id).collect();
         let mut stored = BTreeMap::new();
         loop {
@@ -104,13 +103,13 @@ impl Exchanges {
             let producer = self.next_producer();
             let identity = DedupBatch { sender: &producer.id, number: producer.epoch, ids };
             let propose = || self.topics.append_with_ids(topic, number, &identity, &records);
-            if let Some(appended) = self.propose_with_retries(accepted_at, true, propose).await? {
+            if let Some(appended) = self.propose_with_retries(first, true, propose).await? {
                 return Ok(plan.positions(number, appended.first));
             }
             let ids = identity.ids.into_iter().flatten().map(str::to_owned).collect();
             let lookup = DedupLookup { ids };
             let query = || self.router.run(partition, lookup.clone());
-            stored.extend(self.propose_with_retries(accepted_at, true, query).await?);
+            stored.extend(self.propose_with_retries(first, true, query).await?);
         }
     }
 

@@ -88,7 +88,7 @@ impl Exchanges {
         let propose = || async {
             send::propose(&self.router, queue, payload.clone(), Deduplication::None).await
         };
-        let replies = self.propose_with_retries(accepted_at, is_numbered, propose).await?;
+        let replies = self.propose_with_retries(&copies[0].ticket, is_numbered, propose).await?;
         let new = copies.len() - replies.iter().filter(|reply| reply.duplicate).count();
         queue.metrics.sent(new as u64, self.node.clock.now() - accepted_at);
         Ok(replies)

@@ -110,6 +110,13 @@ pub(super) struct Ticket {
     pub(super) tally: Tally,
 }
 
+impl Ticket {
+    /// Returns the time from which the message waits for an unavailable destination.
+    pub(super) fn waiting_since(&self) -> Instant {
+        self.tally.state.lock().advanced_at.unwrap_or(self.accepted_at)
+    }
+}
+
 /// Collects the outcomes of the copies. Dropping it confirms the message.
 pub(super) struct Tally {
     state: Mutex<TallyState>,
@@ -127,6 +134,10 @@ struct TallyState {
     missing: usize,
     outcome: Outcome,
     stored: usize,
+    /// The last time at which the first copy, or one after a stored copy, has got its turn.
+    advanced_at: Option<Instant>,
+    /// The value of `stored` at that time.
+    stored_at_advance: usize,
     /// The position of the latest stored copy.
     position: Option<Position>,
 }
@@ -134,7 +145,14 @@ struct TallyState {
 impl TallyState {
     /// Returns a state that expects one outcome.
     const fn new() -> Mutex<Self> {
-        Mutex::new(Self { missing: 1, stored: 0, outcome: Outcome::Unroutable, position: None })
+        Mutex::new(Self {
+            missing: 1,
+            stored: 0,
+            advanced_at: None,
+            stored_at_advance: 0,
+            outcome: Outcome::Unroutable,
+            position: None,
+        })
     }
 }
 
@@ -176,6 +194,15 @@ impl Tally {
     pub(super) fn expect(&mut self, copies: usize) {
         self.copies = copies;
         self.state.get_mut().missing = copies;
+    }
+
+    /// Records that a copy has got its turn, which restarts the timeout if the message is advancing.
+    pub(super) fn note_turn(&self, now: Instant) {
+        let mut state = self.state.lock();
+        if state.advanced_at.is_none() || state.stored > state.stored_at_advance {
+            state.advanced_at = Some(now);
+            state.stored_at_advance = state.stored;
+        }
     }
 
     /// Returns the number of copies that are stored so far.

@@ -2,6 +2,7 @@
 //!
 //! A semaphore would let a few destinations without a quorum stop all others. If no copy completes for
 //! [`STALL_TIMEOUT`], the window therefore stops counting those in flight. Their own timeouts end them.
+//! On a slow link or disk, it waits twice as long as the last successful copy has taken.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use tokio::time::{Instant, timeout};
 /// The size of the copies in flight from which further ones wait. It equals one WAL batch.
 const WINDOW_BYTES: u64 = 4 << 20;
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Admits copies in FIFO order. Clones share the window.
 #[derive(Clone, Debug, Default)]
@@ -26,10 +28,12 @@ struct State {
     /// Each stall starts a new generation.
     generation: u64,
     waiters: VecDeque<Waiter>,
-    /// The last time at which a permit has ended while others waited, or a generation has started.
+    /// The last time at which a permit has ended while others waited, or a wait or generation has started.
     changed_at: Option<Instant>,
     /// The last time at which a copy has succeeded that had to wait.
     advanced_at: Option<Instant>,
+    /// The duration of the last successful copy.
+    copy_time: Duration,
 }
 
 #[derive(Debug)]
@@ -45,6 +49,7 @@ pub(crate) struct CopyPermit {
     window: CopyWindow,
     generation: u64,
     bytes: u64,
+    issued_at: Instant,
     has_waited: bool,
 }
 
@@ -55,6 +60,9 @@ impl CopyWindow {
             let mut state = self.0.lock();
             if state.bytes < WINDOW_BYTES && state.waiters.is_empty() {
                 return self.issue(&mut state, bytes);
+            }
+            if state.waiters.is_empty() {
+                state.changed_at = Some(Instant::now());
             }
             let (sender, admitted) = oneshot::channel();
             state.waiters.push_back(Waiter { bytes, admitted: sender });
@@ -83,7 +91,8 @@ impl CopyWindow {
 
     fn forget_stalled(&self) {
         let mut state = self.0.lock();
-        if state.changed_at.is_none_or(|at| at.elapsed() >= STALL_TIMEOUT) {
+        let timeout = (2 * state.copy_time).clamp(STALL_TIMEOUT, MAX_STALL_TIMEOUT);
+        if state.changed_at.is_none_or(|at| at.elapsed() >= timeout) {
             state.generation += 1;
             state.bytes = 0;
             state.changed_at = Some(Instant::now());
@@ -92,7 +101,13 @@ impl CopyWindow {
 
     fn issue(&self, state: &mut State, bytes: u64) -> CopyPermit {
         state.bytes += bytes;
-        CopyPermit { window: self.clone(), generation: state.generation, bytes, has_waited: false }
+        CopyPermit {
+            window: self.clone(),
+            generation: state.generation,
+            bytes,
+            issued_at: Instant::now(),
+            has_waited: false,
+        }
     }
 
     fn admit_waiters(&self) {
@@ -113,8 +128,10 @@ impl CopyWindow {
 impl CopyPermit {
     /// Ends the permit, and records that the waiting copies are advancing.
     pub(crate) fn succeed(self) {
+        let mut state = self.window.0.lock();
+        state.copy_time = self.issued_at.elapsed();
         if self.has_waited {
-            self.window.0.lock().advanced_at = Some(Instant::now());
+            state.advanced_at = Some(Instant::now());
         }
     }
 }
@@ -150,6 +167,20 @@ mod tests {
         };
         futures_util::future::join_all((0..40).map(copy)).await;
         assert_eq!(start.elapsed(), STALL_TIMEOUT * 5);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_copies_do_not_count_as_stalled_after_first_success() {
+        let window = CopyWindow::default();
+        let copy = async |_| {
+            let permit = window.admit(WINDOW_BYTES).await;
+            sleep(STALL_TIMEOUT * 3).await;
+            permit.succeed();
+        };
+        copy(0).await;
+        let start = Instant::now();
+        futures_util::future::join_all((0..5).map(copy)).await;
+        assert_eq!(start.elapsed(), STALL_TIMEOUT * 15);
     }
 
     #[tokio::test(start_paused = true)]

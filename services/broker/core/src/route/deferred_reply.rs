@@ -131,7 +131,7 @@ impl ReplyFetcher {
             let call = self.client.call(Method::POST, PATH).body(wire::MEDIA_TYPE, ticket.encode());
             (permit, call.timeout(IDLE_TIMEOUT).repeat(Repeat::Unsafe).stream().await)
         };
-        let (_permit, response) = tokio::select! {
+        let (permit, response) = tokio::select! {
             started = start => started,
             () = probe.unresponsive() => return Err("the broker does not respond".to_owned()),
         };
@@ -144,6 +144,7 @@ impl ReplyFetcher {
             }
             reply.extend_from_slice(&chunk);
         }
+        permit.succeed();
         Ok(reply.into())
     }
 }

@@ -25,10 +25,13 @@ pub(crate) async fn read_queued(
     cache: &EntryCache,
 ) -> Result<Vec<Record>, LogError> {
     let bytes = paced_bytes(messages);
-    let _permit = if bytes > 0 { Some(cache.read_window.admit(bytes).await) } else { None };
+    let permit = if bytes > 0 { Some(cache.read_window.admit(bytes).await) } else { None };
     let mut records = read_current(group, messages, cache).await?;
     for record in records.iter_mut().filter(|record| payload::is_large(record.body.len())) {
         record.body = payload::copy(&record.body);
+    }
+    if let Some(permit) = permit {
+        permit.succeed();
     }
     Ok(records)
 }
