@@ -63,7 +63,8 @@ fn partitioned_member_diverts_clients_and_serves_serializable_reads() {
             cut_off_first(&world, &nodes, cut);
             assert_status(watch.try_next().await, GrpcCode::Unavailable, RETRYABLE);
             assert!(world.now() < cut_at + Duration::from_secs(7));
-            sleep(Duration::from_secs(2)).await;
+            // An idle connection notices the diversion at its next tick, every 3.75 s.
+            sleep(Duration::from_secs(5)).await;
             assert!(time_local_read(&world, &idle).await > CONNECTION_ATTEMPT_DELAY * 2);
             let write = client.call::<PutResponse>(method::PUT, put_request("rejected", "v")).await;
             assert_status(write, GrpcCode::Unavailable, RETRYABLE);
