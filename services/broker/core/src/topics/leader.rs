@@ -161,12 +161,13 @@ mod tests {
     #[test]
     fn reply_is_compatible_with_release_that_reports_no_term() {
         type Outcome<R> = Result<R, MessageError>;
-        let released = wire::encode_reply(&Outcome::Ok(()));
+        let released = postcard::to_extend(&Outcome::Ok(()), Vec::new()).unwrap();
         let decoded: Outcome<FindLeaderReply> = wire::decode(&released).unwrap();
         assert_eq!(decoded.unwrap().leader, None);
 
         let leader = Some(Leader { node: NodeId(1), term: Some(Term(7)) });
-        let current = wire::encode_reply(&Outcome::Ok(FindLeaderReply { leader }));
+        let current =
+            postcard::to_extend(&Outcome::Ok(FindLeaderReply { leader }), Vec::new()).unwrap();
         assert!(matches!(wire::decode::<Outcome<()>>(&current), Some(Ok(()))));
     }
 }
