@@ -33,6 +33,7 @@ const PREFIX: char = '\x03';
 /// This item is internal to Quartet.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DedupBatch<'a> {
     /// The producer ID of the sender.
     pub sender: &'a str,
@@ -45,6 +46,12 @@ pub struct DedupBatch<'a> {
 impl<'a> DedupBatch<'a> {
     /// The entry version that introduced these publishes.
     pub const VERSION: u8 = 14;
+
+    /// Describes the batch `number` of `sender`.
+    #[must_use]
+    pub const fn new(sender: &'a str, number: u64, ids: Vec<Option<&'a str>>) -> Self {
+        Self { sender, number, ids }
+    }
 
     /// Builds the log entry. `encode` encodes a publish of any kind with an idempotency key.
     pub fn payload(&self, encode: impl FnOnce(String) -> Bytes) -> Bytes {

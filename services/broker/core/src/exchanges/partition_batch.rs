@@ -101,7 +101,7 @@ impl Exchanges {
                 plan.new.iter().map(|index| topic_record(&copies[*index])).collect();
             let ids = plan.new.iter().map(|index| all_ids[*index]).collect();
             let producer = self.next_producer();
-            let identity = DedupBatch { sender: &producer.id, number: producer.epoch, ids };
+            let identity = DedupBatch::new(&producer.id, producer.epoch, ids);
             let propose = || self.topics.append_with_ids(topic, number, &identity, &records);
             if let Some(appended) = self.propose_with_retries(first, true, propose).await? {
                 return Ok(plan.positions(number, appended.first));
