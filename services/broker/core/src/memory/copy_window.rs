@@ -3,6 +3,9 @@
 //! A semaphore would let a few destinations without a quorum stop all others. If no copy completes for
 //! [`STALL_TIMEOUT`], the window therefore stops counting those in flight. Their own timeouts end them.
 //! On a slow link or disk, it waits twice as long as the last successful copy has taken.
+//!
+//! The window starts small, grows with each fast copy and halves with each slow one. Otherwise its copies
+//! would queue up on a slow link, ahead of the messages by which the brokers confirm their quorum.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,8 +15,11 @@ use mutex::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-/// The size of the copies in flight from which further ones wait. It equals one WAL batch.
+/// The largest window. It equals one WAL batch.
 const WINDOW_BYTES: u64 = 4 << 20;
+const MIN_WINDOW_BYTES: u64 = 512 << 10;
+/// A copy that ends within this time widens the window.
+const FAST_COPY_TIME: Duration = Duration::from_millis(500);
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -25,6 +31,8 @@ pub(crate) struct CopyWindow(Arc<Mutex<State>>);
 struct State {
     /// The size of the permits of the current generation.
     bytes: u64,
+    /// The size by which the window exceeds [`MIN_WINDOW_BYTES`].
+    growth_bytes: u64,
     /// Each stall starts a new generation.
     generation: u64,
     waiters: VecDeque<Waiter>,
@@ -34,6 +42,12 @@ struct State {
     advanced_at: Option<Instant>,
     /// The duration of the last successful copy.
     copy_time: Duration,
+}
+
+impl State {
+    const fn has_capacity(&self) -> bool {
+        self.bytes < MIN_WINDOW_BYTES + self.growth_bytes
+    }
 }
 
 #[derive(Debug)]
@@ -58,7 +72,7 @@ impl CopyWindow {
     pub(crate) async fn admit(&self, bytes: u64) -> CopyPermit {
         let admitted = {
             let mut state = self.0.lock();
-            if state.bytes < WINDOW_BYTES && state.waiters.is_empty() {
+            if state.has_capacity() && state.waiters.is_empty() {
                 return self.issue(&mut state, bytes);
             }
             if state.waiters.is_empty() {
@@ -95,6 +109,7 @@ impl CopyWindow {
         if state.changed_at.is_none_or(|at| at.elapsed() >= timeout) {
             state.generation += 1;
             state.bytes = 0;
+            state.growth_bytes /= 2;
             state.changed_at = Some(Instant::now());
         }
     }
@@ -113,7 +128,7 @@ impl CopyWindow {
     fn admit_waiters(&self) {
         loop {
             let mut state = self.0.lock();
-            let has_capacity = state.bytes < WINDOW_BYTES;
+            let has_capacity = state.has_capacity();
             let Some(waiter) = state.waiters.pop_front_if(|_| has_capacity) else { return };
             if !waiter.admitted.is_closed() {
                 let permit = self.issue(&mut state, waiter.bytes);
@@ -130,6 +145,9 @@ impl CopyPermit {
     pub(crate) fn succeed(self) {
         let mut state = self.window.0.lock();
         state.copy_time = self.issued_at.elapsed();
+        if state.copy_time > STALL_TIMEOUT {
+            state.growth_bytes /= 2;
+        }
         if self.has_waited {
             state.advanced_at = Some(Instant::now());
         }
@@ -141,6 +159,10 @@ impl Drop for CopyPermit {
         let mut state = self.window.0.lock();
         if state.generation == self.generation {
             state.bytes -= self.bytes;
+        }
+        if self.issued_at.elapsed() <= FAST_COPY_TIME {
+            state.growth_bytes =
+                (state.growth_bytes + self.bytes).min(WINDOW_BYTES - MIN_WINDOW_BYTES);
         }
         if !state.waiters.is_empty() {
             state.changed_at = Some(Instant::now());
@@ -158,15 +180,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn advancing_copies_never_exceed_window() {
+    async fn fast_copies_widen_window_up_to_its_limit() {
         let window = CopyWindow::default();
         let start = Instant::now();
         let copy = async |_| {
             let _permit = window.admit(WINDOW_BYTES / 4).await;
-            sleep(STALL_TIMEOUT / 2).await;
+            sleep(FAST_COPY_TIME).await;
         };
-        futures_util::future::join_all((0..40).map(copy)).await;
-        assert_eq!(start.elapsed(), STALL_TIMEOUT * 5);
+        // Rounds of 1, 2 and then 4 copies.
+        futures_util::future::join_all((0..43).map(copy)).await;
+        assert_eq!(start.elapsed(), FAST_COPY_TIME * 12);
     }
 
     #[tokio::test(start_paused = true)]
