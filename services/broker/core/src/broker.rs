@@ -181,7 +181,7 @@ fn new_router(context: &Context<Settings>, member: &Member, activity: Activity) 
         activity,
         groups: member.local.groups.clone(),
         entry_cache: EntryCache::default(),
-        fan_out_window: CopyWindow::default(),
+        fan_out_window: CopyWindow::for_transfers(),
         memory: BacklogBudget::register(context),
         catalog: member.catalog.clone(),
         directory: watch::Sender::new(Arc::default()),

@@ -15,8 +15,10 @@ use mutex::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-/// The largest window. It equals one WAL batch.
+/// The largest window for reads from the disk.
 const WINDOW_BYTES: u64 = 4 << 20;
+/// The largest window for copies between brokers, which each hop copies again.
+const TRANSFER_WINDOW_BYTES: u64 = 2 << 20;
 const MIN_WINDOW_BYTES: u64 = 512 << 10;
 /// A copy that ends within this time widens the window.
 const FAST_COPY_TIME: Duration = Duration::from_millis(500);
@@ -24,7 +26,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Admits copies in FIFO order. Clones share the window.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct CopyWindow(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
@@ -33,6 +35,7 @@ struct State {
     bytes: u64,
     /// The size by which the window exceeds [`MIN_WINDOW_BYTES`].
     growth_bytes: u64,
+    max_growth_bytes: u64,
     /// Each stall starts a new generation.
     generation: u64,
     waiters: VecDeque<Waiter>,
@@ -67,7 +70,22 @@ pub(crate) struct CopyPermit {
     has_waited: bool,
 }
 
+impl Default for CopyWindow {
+    fn default() -> Self {
+        Self::up_to(WINDOW_BYTES)
+    }
+}
+
 impl CopyWindow {
+    pub(crate) fn for_transfers() -> Self {
+        Self::up_to(TRANSFER_WINDOW_BYTES)
+    }
+
+    fn up_to(max_bytes: u64) -> Self {
+        let state = State { max_growth_bytes: max_bytes - MIN_WINDOW_BYTES, ..State::default() };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
     /// Waits until a copy of `bytes` may be made. It is cancel-safe.
     pub(crate) async fn admit(&self, bytes: u64) -> CopyPermit {
         let admitted = {
@@ -161,8 +179,7 @@ impl Drop for CopyPermit {
             state.bytes -= self.bytes;
         }
         if self.issued_at.elapsed() <= FAST_COPY_TIME {
-            state.growth_bytes =
-                (state.growth_bytes + self.bytes).min(WINDOW_BYTES - MIN_WINDOW_BYTES);
+            state.growth_bytes = (state.growth_bytes + self.bytes).min(state.max_growth_bytes);
         }
         if !state.waiters.is_empty() {
             state.changed_at = Some(Instant::now());

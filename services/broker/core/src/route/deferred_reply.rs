@@ -111,7 +111,7 @@ pub(super) struct ReplyFetcher {
 
 impl ReplyFetcher {
     pub(super) fn new(client: Client) -> Self {
-        Self { client, window: CopyWindow::default(), calls: Arc::default() }
+        Self { client, window: CopyWindow::for_transfers(), calls: Arc::default() }
     }
 
     /// Counts a call until the result is dropped.
