@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use consensus::NodeId;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use super::boxed_op::{BoxedOp, Outcome};
 use super::served_by::Recorder;
-use super::{GroupHandle, OpContext, ROUTE_BACKOFF, ROUTE_TIMEOUT, Router, RunsOn};
+use super::{GroupHandle, OpContext, OpKind, ROUTE_BACKOFF, ROUTE_TIMEOUT, Router, RunsOn};
 use crate::directory::RouteTarget;
 use crate::error::{LogError, MessageError};
 use crate::retry::{Backoff, Failure, Limit, Retry};
@@ -144,7 +145,21 @@ impl<'a, H: GroupHandle> Attempts<'a, H> {
         };
         let options = self.op.options();
         let body = self.op.encode(&peers.header(node, to, route.id, options.kind));
-        let reply = peers.call(node, to, options, body, Box::new(&mut *self.recorder)).await;
+        let router = self.router;
+        let on = self.on;
+        let call = peers.call(node, to, options, body, Box::new(&mut *self.recorder));
+        // Kafka clients retry after an unknown outcome, so they need not wait for the call's timeout.
+        let reply = if matches!(options.kind, OpKind::TransactionCall | OpKind::GroupCall) {
+            tokio::select! {
+                biased;
+                reply = call => reply,
+                () = Box::pin(deposed(router, on, to)) => {
+                    Err(MessageError::from(LogError::Indeterminate))
+                }
+            }
+        } else {
+            call.await
+        };
         let outcome = reply.and_then(|body| self.op.decode_outcome(&body));
         match &outcome {
             Ok(_) => route.set_leader_hint(Some(to)),
@@ -152,6 +167,16 @@ impl<'a, H: GroupHandle> Attempts<'a, H> {
             Err(_) => (),
         }
         outcome
+    }
+}
+
+/// Resolves when `leader` does not respond, and is no longer known to lead the group.
+async fn deposed<H: GroupHandle>(router: &Router, on: &Arc<H>, leader: NodeId) {
+    loop {
+        tokio::time::sleep(router.election_timeout).await;
+        if router.is_suspected(leader) && on.route().leader(router.node.id()) != Some(leader) {
+            return;
+        }
     }
 }
 
