@@ -19,7 +19,7 @@ pub(crate) fn register(
     chassis::wal_metrics::observe(groups.wal(), &context.metrics, health);
     chassis::disk_metrics::observe(&context.config.base.data_dir, &context.metrics);
     let handle = coordinator.clone();
-    health.probe("leader", move || match handle.has_leader() {
+    health.probe("leader", move || match handle.knows_leader() {
         false => Err("no leader: this node cannot reach a quorum of members".into()),
         true if handle.is_lagging() => Err("this member is catching up with the leader".into()),
         true => Ok(()),

@@ -343,8 +343,13 @@ impl Coordinator {
     }
 
     /// Returns true if this node knows a leader.
+    pub(crate) fn knows_leader(&self) -> bool {
+        self.inner.group.leadership().borrow().leader.is_some()
+    }
+
+    /// Returns true if this node knows a leader and is not in the minority.
     pub(crate) fn has_leader(&self) -> bool {
-        self.inner.group.leadership().borrow().leader.is_some() && !self.is_in_minority()
+        self.knows_leader() && !self.is_in_minority()
     }
 
     /// Returns the Raft status: role, membership and log positions.
