@@ -27,6 +27,7 @@ const NOTICE_PERIOD: Duration = Duration::from_millis(600);
 
 /// The age of a node's oldest pending probes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Waits {
     pub disk: Duration,
     pub quorum: Duration,
