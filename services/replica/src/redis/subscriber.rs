@@ -107,6 +107,10 @@ impl Subscriber {
         let now = replica.shared.clock.now();
         let deadline = match update.interest() {
             Interest::Messages if update.added().len() > 0 => {
+                // The bus notices a partition only at its next poll.
+                if replica.is_partitioned() {
+                    return Err(bus_error(BusError::Disconnected));
+                }
                 let mut is_partitioned = self.server.is_partitioned.subscribe();
                 let generation = tokio::select! {
                     biased;
