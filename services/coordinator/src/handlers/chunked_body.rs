@@ -6,7 +6,9 @@
 use std::collections::VecDeque;
 
 use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use chassis::payload::{self, Parts};
 use futures_util::stream;
 
 use super::App;
@@ -48,15 +50,20 @@ impl ChunkedBody {
     }
 
     /// `revision` is that of the store which the lists are read from.
-    pub(super) fn into_body(mut self, app: &App, revision: Revision) -> Body {
+    pub(super) fn into_body(self, app: &App, revision: Revision) -> Body {
+        self.into_response(app, revision).into_body()
+    }
+
+    /// Like [`into_body`](Self::into_body), but equal responses are charged to the memory budget once.
+    pub(super) fn into_response(mut self, app: &App, revision: Revision) -> Response {
         let first = self.chunk(FIRST_CHUNK_BYTES);
         if self.parts.is_empty() {
-            return Body::from(first);
+            return whole_response(first);
         }
         let rest =
             std::iter::from_fn(move || (!self.parts.is_empty()).then(|| self.chunk(CHUNK_BYTES)));
         let chunks = stream::iter(std::iter::once(first).chain(rest));
-        Body::from_stream(app.coordinator().pins().abortable(revision, chunks))
+        Body::from_stream(app.coordinator().pins().abortable(revision, chunks)).into_response()
     }
 
     /// Encodes at least `bytes`, or all that is left.
@@ -76,6 +83,16 @@ impl ChunkedBody {
                 self.parts.pop_front();
             }
         }
-        chunk.into()
+        // One change wakes many clients, which then read the same result.
+        payload::share(chunk.into())
+    }
+}
+
+/// Builds a response without a content type from bytes that are already shared.
+pub(super) fn whole_response(body: Bytes) -> Response {
+    if payload::is_large(body.len()) {
+        Parts::from_iter([body]).into_response()
+    } else {
+        Response::new(body.into())
     }
 }

@@ -20,6 +20,7 @@ use super::fields::MAX_BODY_BYTES;
 use super::list::Document;
 use crate::consul::Scope;
 use crate::error::CommandError;
+use crate::handlers::chunked_body::whole_response;
 use crate::store::consul::{ConsulCommand, ConsulError, KvEntry, KvError, KvOp, KvVerb, keys};
 use crate::store::{KeyRange, RangeQuery, RangeScan, Revision};
 
@@ -67,7 +68,8 @@ pub(super) async fn read(call: Call) -> Result<Response, Problem> {
         None => result.respond(StatusCode::NOT_FOUND),
         // As plain text, a value cannot run in a browser.
         Some(entry) if call.params.has("raw") => {
-            result.respond(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], entry.value))
+            let value = whole_response(entry.value);
+            result.respond(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], value))
         }
         Some(entry) => result.respond(call.json(&[EntryJson(entry)])),
     })

@@ -1,13 +1,13 @@
 //! JSON responses. Lists and maps are encoded while the client reads them.
 
-use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
+use chassis::payload;
 use serde::Serialize;
 
 use super::call::Call;
 use crate::consul::filter::Filter;
-use crate::handlers::chunked_body::ChunkedBody;
+use crate::handlers::chunked_body::{ChunkedBody, whole_response};
 use crate::store::Revision;
 
 /// A JSON document, built from left to right.
@@ -75,7 +75,7 @@ impl Document {
     /// `revision` is that of the store which the lists are read from.
     pub(super) fn into_response(self, call: &Call, revision: Revision) -> Response {
         let Self { body, .. } = if self.is_pretty { self.text("\n") } else { self };
-        json(body.into_body(&call.app, revision))
+        json(body.into_response(&call.app, revision))
     }
 }
 
@@ -84,7 +84,7 @@ impl Call {
     pub(super) fn json(&self, value: &impl Serialize) -> Response {
         let mut encoded = Vec::new();
         write(&mut encoded, value, self.params.has("pretty"));
-        json(encoded.into())
+        json(whole_response(payload::share(encoded.into())))
     }
 }
 
@@ -98,7 +98,7 @@ pub(super) fn filtered<T: Serialize>(
         .filter(move |element| filter.as_ref().is_none_or(|filter| filter.matches(element)))
 }
 
-fn json(body: Body) -> Response {
+fn json(body: Response) -> Response {
     ([(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"))], body)
         .into_response()
 }
