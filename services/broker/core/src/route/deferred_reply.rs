@@ -31,7 +31,7 @@ pub(crate) const HEADER: &str = "x-quartet-deferred-reply";
 const DIRECT_CALLS: usize = 4;
 /// The size from which a reply with a shared payload is deferred.
 const MIN_BYTES: usize = 64 << 10;
-/// The time for which a reply waits for its caller.
+/// The time for which a reply waits for its caller while no older reply is fetched.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for which the transfer of a reply may stall.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,6 +64,7 @@ pub(crate) struct DeferredReplies(Mutex<HashMap<Ticket, DeferredReply>>);
 struct DeferredReply {
     parts: Vec<Bytes>,
     since: Instant,
+    deadline: Instant,
     _charge: Charge,
 }
 
@@ -82,20 +83,27 @@ impl DeferredReplies {
         if !charge.try_overdraw(ticket.bytes) {
             return Err(Parts::from_iter(parts));
         }
-        self.0
-            .lock()
-            .insert(ticket, DeferredReply { parts, since: Instant::now(), _charge: charge });
+        let since = Instant::now();
+        let reply = DeferredReply { parts, since, deadline: since + TIMEOUT, _charge: charge };
+        self.0.lock().insert(ticket, reply);
         Ok(ticket)
     }
 
     pub(crate) fn take(&self, ticket: Ticket) -> Option<Parts> {
-        let reply = self.0.lock().remove(&ticket)?;
+        let mut replies = self.0.lock();
+        let reply = replies.remove(&ticket)?;
+        // A caller fetches in FIFO order, so on a slow link the later replies are still wanted.
+        let deadline = Instant::now() + TIMEOUT;
+        for later in replies.values_mut().filter(|other| other.since >= reply.since) {
+            later.deadline = deadline;
+        }
         Some(Parts::from_iter(reply.parts))
     }
 
     /// Drops the replies that their callers have abandoned.
     pub(crate) fn expire(&self) {
-        self.0.lock().retain(|_, reply| reply.since.elapsed() < TIMEOUT);
+        let now = Instant::now();
+        self.0.lock().retain(|_, reply| reply.deadline > now);
     }
 }
 
@@ -146,5 +154,26 @@ impl ReplyFetcher {
         }
         permit.succeed();
         Ok(reply.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn reply_waits_while_older_ones_are_fetched_and_abandoned_one_expires() {
+        let replies = DeferredReplies::default();
+        let defer = || replies.defer(Parts::from_iter([Bytes::from(vec![0; MIN_BYTES])])).unwrap();
+        let abandoned = defer();
+        sleep(Duration::from_millis(1)).await;
+        for ticket in [defer(), defer(), defer(), defer()] {
+            sleep(TIMEOUT * 2 / 3).await;
+            replies.expire();
+            assert!(replies.take(ticket).is_some());
+        }
+        assert!(replies.take(abandoned).is_none());
     }
 }
