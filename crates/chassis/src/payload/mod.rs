@@ -10,7 +10,7 @@ mod pool;
 
 pub(crate) use parts::SharedFrames;
 pub use parts::{Parts, SharedJson};
-pub use pool::{copy, share};
+pub use pool::{copy, encode_once, share};
 
 /// The size up to which each receiver gets its own copy.
 const MAX_COPIED_BYTES: usize = 16 << 10;

@@ -22,6 +22,13 @@ static POOL: Mutex<BTreeMap<u64, Weak<Interned>>> = Mutex::new(BTreeMap::new());
 struct Interned {
     key: u64,
     bytes: Bytes,
+    /// The latest result of [`encode_once`].
+    encoding: Mutex<Option<Encoding>>,
+}
+
+struct Encoding {
+    variant: Vec<Vec<u8>>,
+    bytes: Bytes,
 }
 
 impl Drop for Interned {
@@ -55,15 +62,42 @@ pub fn copy(bytes: &[u8]) -> Bytes {
     if is_large(bytes.len()) { intern(bytes, &to_owned) } else { to_owned() }
 }
 
+/// Returns the result of `encode`, which runs once for all receivers that hold a large `payload`.
+///
+/// `variant` must list the name of the format and every other input of `encode`.
+#[must_use]
+pub fn encode_once(payload: &Bytes, variant: &[&[u8]], encode: &dyn Fn() -> Bytes) -> Bytes {
+    let interned = if is_large(payload.len()) { find(payload, &|| payload.clone()) } else { None };
+    let Some(interned) = interned else { return share(encode()) };
+    if let Some(known) = &*interned.encoding.lock()
+        && known.variant == variant
+    {
+        return known.bytes.clone();
+    }
+    // An encoder takes too long for the lock, so each thread may run it once.
+    let bytes = share(encode());
+    // A payload refers only to longer ones, which rules out a cycle of references.
+    if bytes.len() > payload.len() {
+        let variant = variant.iter().map(|part| part.to_vec()).collect();
+        *interned.encoding.lock() = Some(Encoding { variant, bytes: bytes.clone() });
+    }
+    bytes
+}
+
 fn intern(bytes: &[u8], to_owned: &dyn Fn() -> Bytes) -> Bytes {
+    find(bytes, to_owned).map_or_else(to_owned, |interned| Bytes::from_owner(Reference(interned)))
+}
+
+/// Returns the entry for `bytes`, which it inserts if necessary. Returns `None` if both hashes collide.
+fn find(bytes: &[u8], to_owned: &dyn Fn() -> Bytes) -> Option<Arc<Interned>> {
     // Most payloads have one receiver, so all bytes are hashed only if the samples collide.
     for hash in [hash_samples, xxh3_64] {
         let interned = get_or_insert(hash(bytes), to_owned);
         if std::ptr::eq(&*interned.bytes, bytes) || interned.bytes == bytes {
-            return Bytes::from_owner(Reference(interned));
+            return Some(interned);
         }
     }
-    to_owned()
+    None
 }
 
 fn get_or_insert(key: u64, to_owned: &dyn Fn() -> Bytes) -> Arc<Interned> {
@@ -77,7 +111,7 @@ fn get_or_insert(key: u64, to_owned: &dyn Fn() -> Bytes) -> Arc<Interned> {
     if let Some(interned) = slot.upgrade() {
         return interned;
     }
-    let interned = Arc::new(Interned { key, bytes });
+    let interned = Arc::new(Interned { key, bytes, encoding: Mutex::new(None) });
     *slot = Arc::downgrade(&interned);
     interned
 }
@@ -103,6 +137,29 @@ mod tests {
         drop(first);
         assert_eq!(copy(&content).as_ptr(), second.as_ptr());
         drop(second);
+        assert!(!POOL.lock().contains_key(&hash_samples(&content)));
+    }
+
+    #[test]
+    fn encoding_is_reused_for_same_variant_until_payload_is_dropped() {
+        let content = vec![4; 100_003];
+        let runs = std::cell::Cell::new(0);
+        let encode = |variant: &[&[u8]]| {
+            let expected = [variant[0], &content].concat();
+            let encoded = encode_once(&copy(&content), variant, &|| {
+                runs.set(runs.get() + 1);
+                expected.clone().into()
+            });
+            assert!(encoded == expected);
+            runs.get()
+        };
+        let held = copy(&content);
+        assert_eq!(encode(&[b"a", b"bc"]), 1);
+        assert_eq!(encode(&[b"a", b"bc"]), 1);
+        assert_eq!(encode(&[b"ab", b"c"]), 2);
+        // This encoding equals the payload, and must not keep it in memory.
+        assert_eq!(encode(&[b""]), 3);
+        drop(held);
         assert!(!POOL.lock().contains_key(&hash_samples(&content)));
     }
 

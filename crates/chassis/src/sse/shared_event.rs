@@ -35,15 +35,12 @@ impl Event {
         Ok(Self::from_parts(parts))
     }
 
-    /// Shares a large event with the streams that send an equal one. This item is internal to Quartet.
+    /// Builds an event without an ID [once](payload::encode_once) for all streams that send `payload`.
+    /// This item is internal to Quartet.
     #[doc(hidden)]
     #[must_use]
-    pub fn shared(mut self) -> Self {
-        if matches!(&self.content, Content::Fields { data, .. } if is_large(data.len())) {
-            let Encoded(text) = self.encode();
-            self.content = Content::Encoded(Encoded(payload::share(text)));
-        }
-        self
+    pub fn shared(payload: &Bytes, variant: &[&[u8]], build: &dyn Fn() -> Self) -> Self {
+        Encoded(payload::encode_once(payload, variant, &|| build().encode().0)).into()
     }
 
     /// Appends the event to `text`, except for shared content, which follows in `frames`.
@@ -97,7 +94,8 @@ mod tests {
     #[tokio::test]
     async fn drain_does_not_separate_id_from_shared_data() {
         let data = "x".repeat(100_000);
-        let events = futures_util::stream::iter([Event::new(&data).id(7).shared()]);
+        let event = Event::shared(&data.clone().into(), &[], &|| Event::new(&data));
+        let events = futures_util::stream::iter([event.id(7)]);
         let draining = CancellationToken::new();
         let mut body = crate::sse::response(events, &draining).into_body();
         for expected in [": open\n\n", "id: 7\n"] {

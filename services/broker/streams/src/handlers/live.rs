@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use broker_core::Broker;
 use broker_core::node::Node;
 use broker_core::streams::{LiveReader, StreamView, WaitOutcome};
-use chassis::payload::Parts;
+use chassis::payload::{self, Parts};
 use chassis::sse::{self, Event};
 use futures_util::stream;
 use http::HeaderValue;
@@ -93,19 +93,16 @@ impl SseSession {
 
 /// Encodes a data event, if there is data, and a control event.
 fn encode_events(view: &StreamView, cursor: u64) -> Parts {
-    let mut text = String::new();
-    if !view.appends.is_empty() {
-        let body = body(view);
-        if view.config.is_text() {
-            event(&mut text, "data", &String::from_utf8_lossy(&body));
-        } else {
-            event(&mut text, "data", &BASE64.encode(body));
-        }
-    }
-    // The readers of a range share its data event.
     let mut parts = Parts::default();
-    parts.put(text.as_bytes());
-    text.clear();
+    // The readers of a range share its data event.
+    match view.appends.as_slice() {
+        [] => {}
+        [append] => {
+            let variant: [&[u8]; 2] = [b"stream", view.config.content_type.as_bytes()];
+            parts.push(payload::encode_once(append, &variant, &|| data_event(view).into()));
+        }
+        _ => parts.put(data_event(view).as_bytes()),
+    }
     let mut control = Map::new();
     control.insert("streamNextOffset".to_owned(), Value::from(view.next.to_string()));
     if view.is_end() {
@@ -116,9 +113,21 @@ fn encode_events(view: &StreamView, cursor: u64) -> Parts {
     if view.is_up_to_date() {
         control.insert("upToDate".to_owned(), Value::from(true));
     }
+    let mut text = String::new();
     event(&mut text, "control", &Value::Object(control).to_string());
     parts.put(text.as_bytes());
     parts
+}
+
+fn data_event(view: &StreamView) -> String {
+    let body = body(view);
+    let mut text = String::new();
+    if view.config.is_text() {
+        event(&mut text, "data", &String::from_utf8_lossy(&body));
+    } else {
+        event(&mut text, "data", &BASE64.encode(body));
+    }
+    text
 }
 
 /// Appends one SSE event. Clients strip one space after the colon, so a leading space is doubled.

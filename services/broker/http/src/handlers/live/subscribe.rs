@@ -6,10 +6,11 @@ use api::problem::Code;
 use axum::extract::State;
 use axum::response::Response;
 use broker_core::Broker;
-use broker_core::live::{QueueSubscription, SlowSubscriber};
+use broker_core::live::{OwnedMessage, QueueSubscription, SlowSubscriber};
 use chassis::Caller;
 use chassis::connections::{HttpConsumer, Resource};
 use chassis::extract::{Path, Query};
+use chassis::payload::is_large;
 use chassis::problem::Problem;
 use chassis::sse::{self, Event};
 use futures_util::stream;
@@ -109,7 +110,7 @@ impl EventSource {
                 },
             }
         };
-        Some(Event::json(&LiveMessage::from(message)).expect("a message is valid JSON").shared())
+        Some(encode(message))
     }
 
     /// Stops new messages, and waits for those that other brokers have already sent.
@@ -126,4 +127,16 @@ impl EventSource {
         self.remaining = Some(0);
         Event::new(serde_json::json!({ "reason": reason }).to_string()).named("end")
     }
+}
+
+fn encode(message: OwnedMessage) -> Event {
+    let build = |message: OwnedMessage| {
+        Event::json(&LiveMessage::from(message)).expect("a message is valid JSON")
+    };
+    let parts = message.borrow();
+    if !is_large(parts.size()) {
+        return build(message);
+    }
+    let variant: [&[u8]; 4] = [b"live", parts.subject, parts.reply, parts.headers];
+    Event::shared(&message.payload, &variant, &|| build(message.clone()))
 }
