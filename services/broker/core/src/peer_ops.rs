@@ -18,7 +18,7 @@ use crate::backup::{Sessions, SourceRequest};
 use crate::catalog::pending_moves::AwaitMoves;
 use crate::catalog::{CatalogAdmin, CatalogWrite, GuardedWrite, configure};
 use crate::cluster::copies::CopiesQuery;
-use crate::cluster::{RecoverReplica, TransferLeadership};
+use crate::cluster::{PrepareQuorumLoss, RecoverReplica, TransferLeadership};
 use crate::consumer_groups::lag::CountFrom;
 use crate::consumer_groups::{GroupCall, Shards};
 use crate::delivery::span_links;
@@ -143,6 +143,7 @@ impl PeerOps {
             OpKind::HandOverQueue => self.run::<TransferLeadership<QueueHandle>>(group, op),
             OpKind::HandOverPartition => self.run::<TransferLeadership<PartitionHandle>>(group, op),
             OpKind::HandOverStreams => self.run::<TransferLeadership<StreamsHandle>>(group, op),
+            OpKind::PrepareQuorumLoss => self.run::<PrepareQuorumLoss>(group, op),
             OpKind::PushLook => {
                 self.run_with::<_, webhooks::FailureQuery>(group, op, self.endpoints.clone())
             }

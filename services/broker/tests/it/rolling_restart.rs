@@ -6,11 +6,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
-use simulator::Link;
+use simulator::{Link, World};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster_fixture::Cluster;
 use crate::requests::{SendRequest as _, read};
+use crate::webhook_receiver::{Action, Endpoint, OK};
+use crate::webhooks::SUBSCRIPTION;
 
 /// The longest request, in simulated time.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
@@ -132,5 +134,47 @@ fn stopping_broker_hands_over_hundreds_of_groups_before_its_drain() {
             }
         };
         tokio::join!(stopping.stop(), check);
+    });
+}
+
+/// Starts brokers whose webhook request waits for a slow endpoint. Returns the leader too.
+async fn start_slow_push(world: &World, count: usize) -> (Cluster, Endpoint, usize) {
+    let endpoint = Endpoint::start(&[Action::AcceptAfter(Duration::from_secs(4))], OK).await;
+    let cluster = Cluster::start_sized(world, count).await;
+    cluster.put(0, "/v1/topics/t", json!({})).await;
+    let push = json!({ "url": endpoint.url, "timeout_seconds": 10 });
+    cluster.put(0, SUBSCRIPTION, json!({ "push": push })).await;
+    let leader = cluster.leader_of_topic(0, "t").await;
+    cluster.send(0, "/v1/topics/t/messages", "first").await;
+    endpoint.calls(1).await;
+    (cluster, endpoint, leader)
+}
+
+async fn assert_pushed_once(cluster: &Cluster, endpoint: &Endpoint) {
+    cluster.send_retrying(0, "/v1/topics/t/messages", "second").await;
+    cluster.until(0, SUBSCRIPTION, |view| view["stats"]["acked"] == 2).await;
+    assert_eq!(endpoint.count(), 2);
+}
+
+#[test]
+fn restart_of_leader_does_not_repeat_slow_webhook_request() {
+    for count in [1, 3] {
+        simulator::test(async |world| {
+            let (mut cluster, endpoint, leader) = start_slow_push(&world, count).await;
+            cluster.nodes[leader].stop().await;
+            cluster.nodes[leader].start().await;
+            assert_pushed_once(&cluster, &endpoint).await;
+        });
+    }
+}
+
+#[test]
+fn leadership_transfer_does_not_repeat_slow_webhook_request() {
+    simulator::test(async |world| {
+        let (cluster, endpoint, leader) = start_slow_push(&world, 3).await;
+        let successor = &cluster.nodes[(leader + 1) % 3].name;
+        let transfer = json!({ "topic": "t", "partition": 0, "to": successor });
+        cluster.post(0, "/v1/cluster/transfer", transfer).await;
+        assert_pushed_once(&cluster, &endpoint).await;
     });
 }

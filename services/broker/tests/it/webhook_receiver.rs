@@ -19,6 +19,8 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 pub(crate) enum Action {
     /// Responds with this status line and these headers.
     Respond(&'static str),
+    /// Accepts the request after this time.
+    AcceptAfter(Duration),
     /// Reads the request and never responds.
     Hang,
     /// Reads the request and closes the connection.
@@ -201,6 +203,13 @@ async fn serve(
             Action::Respond(head) => {
                 let response = format!("HTTP/1.1 {head}content-length: 0\r\n\r\n");
                 if stream.write_all(response.as_bytes()).await.is_err() {
+                    return;
+                }
+            }
+            Action::AcceptAfter(delay) => {
+                tokio::time::sleep(delay).await;
+                if stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.is_err()
+                {
                     return;
                 }
             }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use amqp::Properties;
 use amqp::method::*;
+use amqp::{FieldTable, Properties};
 use broker_testkit::cluster_fixture::Cluster;
 use broker_testkit::cluster_node::Node;
 use broker_testkit::poll::eventually;
@@ -100,6 +100,53 @@ fn fan_out_that_outlasts_publish_timeout_is_confirmed() {
         for queue in &queues {
             assert_eq!(publisher.ready(queue).await, 1);
         }
+    });
+}
+
+/// Runs `change` during a slow fan-out whose last queue, `temporary`, has these arguments. The other
+/// queues must get the message, and a new queue of that name must not.
+async fn check_change_during_fan_out(
+    world: &World,
+    arguments: FieldTable,
+    change: impl AsyncFnOnce(&Cluster, &mut Client),
+) {
+    let cluster = start_cluster(world, 0).await;
+    let mut publisher = connect(&cluster.nodes[0], 131_072).await;
+    let mut owner = connect(&cluster.nodes[1], 131_072).await;
+    let queues = bind_queues(&mut publisher, 24).await;
+    owner.declare(QueueDeclare { arguments, ..durable("temporary") }).await;
+    owner.call(binding("amq.fanout", "", "temporary")).await;
+    cluster.set_links(Link::megabits(16), Link::megabits(16));
+    fan_out(&mut publisher, &text(500_000)).await;
+    sleep(Duration::from_millis(100)).await;
+    change(&cluster, &mut owner).await;
+    owner.declare(durable("temporary")).await;
+    assert_eq!(publisher.confirms([1]).await, [true]);
+    assert_eq!(owner.ready("temporary").await, 0);
+    for queue in &queues {
+        assert_eq!(publisher.ready(queue).await, 1);
+    }
+}
+
+#[test]
+fn queue_recreated_during_fan_out_affects_no_other_copy() {
+    simulator::test(async |world| {
+        let delete = async |_: &Cluster, owner: &mut Client| {
+            owner.call(QueueDelete { queue: "temporary".into(), ..QueueDelete::default() }).await;
+        };
+        Box::pin(check_change_during_fan_out(&world, FieldTable::new(), delete)).await;
+    });
+}
+
+#[test]
+fn queue_that_expires_during_fan_out_affects_no_other_copy() {
+    simulator::test(async |world| {
+        let arguments = FieldTable::new().with("x-expires", 1_000);
+        let await_expiry = async |cluster: &Cluster, _: &mut Client| {
+            let is_gone = |view: &Value| !view.to_string().contains("temporary");
+            cluster.until(1, "/v1/cluster/groups?limit=1000", is_gone).await;
+        };
+        Box::pin(check_change_during_fan_out(&world, arguments, await_expiry)).await;
     });
 }
 

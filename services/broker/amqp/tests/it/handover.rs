@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use amqp::FieldTable;
 use amqp::method::*;
 use broker_testkit::cluster_fixture::Cluster;
 use broker_testkit::cluster_node::Node;
@@ -65,6 +66,82 @@ fn restart_of_whole_cluster_flags_nothing() {
         join_all(cluster.nodes.iter_mut().map(Node::start)).await;
         cluster.until(0, "/v1/queues/jobs", |_| true).await;
         assert_eq!(flags(&cluster.nodes[0]).await, [false; 3]);
+    });
+}
+
+#[test]
+fn leader_that_stops_after_its_followers_flags_only_sent_message() {
+    simulator::test(async |world| {
+        let (mut cluster, leader) = start_with_jobs(&world, 3).await;
+        let mut worker = connect(&cluster.nodes[leader]).await;
+        worker.get("jobs").await.unwrap();
+        worker.close().await;
+        for step in 1..=3 {
+            cluster.nodes[(leader + step) % 3].stop().await;
+            sleep(Duration::from_secs(5)).await;
+        }
+        join_all(cluster.nodes.iter_mut().map(Node::start)).await;
+        cluster.until(0, "/v1/queues/jobs", |_| true).await;
+        assert_eq!(flags(&cluster.nodes[0]).await, [true, false, false]);
+    });
+}
+
+#[test]
+fn deliveries_resume_when_follower_restores_majority() {
+    simulator::test(async |world| {
+        let (mut cluster, leader) = start_with_jobs(&world, 3).await;
+        cluster.nodes[(leader + 1) % 3].stop().await;
+        sleep(Duration::from_secs(5)).await;
+        cluster.nodes[(leader + 2) % 3].stop().await;
+        cluster.nodes[(leader + 2) % 3].start().await;
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(flags(&cluster.nodes[leader]).await, [false; 3]);
+    });
+}
+
+/// The delays start the shutdown before and after the steps of the deletion.
+#[test]
+fn queue_recreated_during_handover_delivers_only_new_message() {
+    for delay_ms in [0, 10, 30] {
+        simulator::test(async |world| {
+            let (mut cluster, leader) = start_with_jobs(&world, 3).await;
+            let link = Link { delay: Duration::from_millis(2), ..Link::LAN };
+            cluster.set_links(link, link);
+            let mut client = connect(&cluster.nodes[(leader + 1) % 3]).await;
+            let recreate = async {
+                client.call(QueueDelete { queue: "jobs".into(), ..QueueDelete::default() }).await;
+                client.declare(durable("jobs")).await;
+            };
+            let stop = async {
+                sleep(Duration::from_millis(delay_ms)).await;
+                cluster.nodes[leader].stop().await;
+            };
+            tokio::join!(recreate, stop);
+            client.call(consumer("jobs")).await;
+            client.send_to("jobs", "new").await;
+            let message = client.delivery().await;
+            assert!(message.body == "new" && !message.redelivered, "{message:?}");
+        });
+    }
+}
+
+#[test]
+fn expiring_queue_survives_handover_and_expires_after_its_consumer_leaves() {
+    simulator::test(async |world| {
+        let mut cluster = start_brokers(&world, 3).await;
+        let mut worker = connect(&cluster.nodes[0]).await;
+        let arguments = FieldTable::new().with("x-expires", 2_000);
+        worker.declare(QueueDeclare { arguments, ..durable("jobs") }).await;
+        worker.call(consumer("jobs")).await;
+        let transfer = json!({ "queue": "jobs", "to": cluster.nodes[1].name });
+        cluster.post(0, "/v1/cluster/transfer", transfer).await;
+        cluster.nodes[1].stop().await;
+        sleep(Duration::from_secs(15)).await;
+        worker.send_to("jobs", "job").await;
+        assert!(!worker.delivery().await.redelivered);
+        worker.close().await;
+        cluster.nodes[1].start().await;
+        cluster.until(0, "/v1/cluster/groups", |list| !list.to_string().contains("jobs")).await;
     });
 }
 

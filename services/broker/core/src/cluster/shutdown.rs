@@ -2,7 +2,8 @@
 //!
 //! 1. While it still serves, the broker hands over every group that has a successor.
 //! 2. During the drain it is a follower, so the last requests of its clients finish. The other brokers
-//!    stop calling it, and it passes on any leadership that it gains.
+//!    stop calling it, and it passes on any leadership that it gains. The drain also waits for webhook
+//!    requests and captured messages.
 //! 3. It stores the last settlements, logs the deliveries of the groups that it still leads, finishes
 //!    the calls of its peers, and disconnects.
 
@@ -11,13 +12,14 @@ use std::time::Duration;
 
 use chassis::Context;
 use consensus::NodeId;
+use futures_util::future::join;
 use futures_util::{StreamExt as _, stream};
 use raft_node::{Group, LocalMember, StateMachine};
 use runtime::Spawn as _;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use super::handover;
+use super::{handover, quorum_loss};
 use crate::config::Settings;
 use crate::consumers::Consumers;
 use crate::directory::{AnyGroup, GroupRoute, with_handle};
@@ -47,6 +49,7 @@ impl Shutdown {
     pub(crate) fn register(self, context: &Context<Settings>, links: &Links) {
         let router = self.router.clone();
         context.before_drain(Box::pin(async move { hand_over_all(&router).await }));
+        self.extend_drain(context);
 
         let router = self.router.clone();
         context.tasks.spawn_until("step_down", context.stop.clone(), async move {
@@ -69,19 +72,43 @@ impl Shutdown {
         context.after_drain(Box::pin(self.leave()));
     }
 
+    /// Makes the drain wait for the work that has no client connection, unless this broker is stalled.
+    fn extend_drain(&self, context: &Context<Settings>) {
+        let node = self.router.node.clone();
+        let captures = self.captures.clone();
+        let pushers = self.webhook_pushers.clone();
+        let finished = async move {
+            node.draining.cancelled().await;
+            pushers.close();
+            tokio::select! {
+                _ = join(captures.drained(), pushers.wait()) => (),
+                _ = node.progress.stalled() => (),
+            }
+        };
+        let node = self.router.node.clone();
+        let drain = Arc::clone(context.drain_period());
+        context.before_drain(Box::pin(async move {
+            let hold = drain.hold();
+            node.tasks.spawn_until("extend_drain", node.stop.clone(), async move {
+                finished.await;
+                drop(hold);
+            });
+        }));
+    }
+
     /// After a timeout, the other brokers recover as they do from a crash.
     async fn leave(self) {
-        let Self { router, local, consumers, captures, webhook_pushers } = self;
-        webhook_pushers.close();
+        let Self { router, local, consumers, captures, .. } = self;
         let settling = async {
-            tokio::join!(consumers.flush(), captures.flush(), webhook_pushers.wait());
+            tokio::join!(consumers.flush(), captures.flush());
             // A poll that was in flight has returned its messages meanwhile.
             consumers.flush().await;
         };
         let _ = timeout(STEP_TIMEOUT, settling).await;
         let _ = timeout(STEP_TIMEOUT, hand_over_all(&router)).await;
         if matches!(router.node.activity, Activity::Normal) {
-            end_deliveries(&router).await;
+            let announcing = timeout(STEP_TIMEOUT, announce_quorum_losses(&router));
+            let _ = join(end_deliveries(&router), announcing).await;
         }
         local.groups.linger().await;
         let calls = &router.departures.peer_calls;
@@ -120,6 +147,16 @@ async fn hand_over<M: StateMachine>(router: &Router, route: &GroupRoute<M>) {
     let is_impaired = |node: &NodeId| router.peers.is_impaired(*node);
     let impaired: Vec<NodeId> = route.placement().nodes().filter(is_impaired).collect();
     group.hand_over(&router.departures.stopping(), &impaired).await;
+}
+
+async fn announce_quorum_losses(router: &Router) {
+    let groups: Vec<AnyGroup> = router.node.directory().groups.values().cloned().collect();
+    let announce = |group: AnyGroup| async move {
+        if let AnyGroup::Queue(queue) = group {
+            quorum_loss::announce(router, &queue).await;
+        }
+    };
+    stream::iter(groups).for_each_concurrent(CONCURRENCY, announce).await;
 }
 
 /// Logs the deliveries of the groups that this broker still leads, and pauses them until it exits.

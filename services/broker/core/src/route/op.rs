@@ -153,6 +153,7 @@ pub(crate) enum OpKind {
     DeadLetterSources,
     WriteCatalogGuarded,
     DedupLookup,
+    PrepareQuorumLoss,
 }
 
 /// The replica that can execute an operation.

@@ -10,3 +10,4 @@ mod connections;
 mod limits;
 mod message_ids;
 mod messages;
+mod shutdown;

@@ -36,7 +36,7 @@ use gate::Gate;
 pub use admin::check_command;
 pub(super) use writer::CaptureWriter;
 
-/// Maximum time that a stopping broker waits for its captured messages.
+/// Maximum time for which captured messages delay the closing of a connection.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -72,8 +72,12 @@ impl Captures {
     /// Waits briefly until no captured message is pending. Call it after the drain has started.
     #[boxed]
     pub async fn flush(&self) {
-        let deadline = tokio::time::Instant::now() + FLUSH_TIMEOUT;
-        while self.backlog.bytes() > 0 && tokio::time::Instant::now() < deadline {
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.drained()).await;
+    }
+
+    /// Resolves when no captured message is pending.
+    pub(crate) async fn drained(&self) {
+        while self.backlog.bytes() > 0 {
             tokio::time::sleep(FLUSH_INTERVAL).await;
         }
     }
