@@ -112,10 +112,12 @@ impl Subscriber {
                     return Err(bus_error(BusError::Disconnected));
                 }
                 let mut is_partitioned = self.server.is_partitioned.subscribe();
+                // The polled value outlasts a partition that has just ended.
+                let is_confirmed = |polled: &bool| *polled && replica.is_partitioned();
                 let generation = tokio::select! {
                     biased;
                     generation = replica.wait_for_bus(replica.deadline_or_default(None)) => generation,
-                    _ = is_partitioned.wait_for(|is_partitioned| *is_partitioned) => Err(BusError::Disconnected),
+                    _ = is_partitioned.wait_for(is_confirmed) => Err(BusError::Disconnected),
                 };
                 return generation.map(Some).map_err(bus_error);
             }
