@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::Bus;
 use super::frames::Downstream;
+use super::{Bus, UpstreamLink};
 
 /// The time for which a node waits for each step.
 pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,6 +74,11 @@ impl Bus {
         if let Some(link) = &mut self.links().upstream {
             link.held_until = Some(Instant::now() + HANDOVER_TIMEOUT);
         }
+    }
+
+    /// Returns whether this node has received [`Downstream::Leaving`], and still expects the last messages.
+    pub(crate) fn awaits_end(&self) -> bool {
+        self.links().upstream.as_ref().is_some_and(UpstreamLink::is_held)
     }
 
     /// Ends the epoch's messages if a handover is announced. The primary must then accept no more writes.

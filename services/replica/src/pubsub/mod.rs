@@ -56,6 +56,10 @@ struct UpstreamLink {
 }
 
 impl UpstreamLink {
+    fn is_held(&self) -> bool {
+        self.held_until.is_some_and(|until| Instant::now() < until)
+    }
+
     /// Sends `broadcast`. The receiver resolves when the primary has accepted all of it.
     fn forward(&mut self, broadcast: &Broadcast) -> Option<oneshot::Receiver<()>> {
         let mut last = None;
@@ -243,8 +247,7 @@ impl Bus {
     pub(crate) fn forward(&self, broadcast: &Broadcast) -> Forwarding {
         let mut links = self.links();
         let Some(link) = &mut links.upstream else { return Forwarding::NoLink };
-        if link.queue.is_congested() || link.held_until.is_some_and(|until| Instant::now() < until)
-        {
+        if link.queue.is_congested() || link.is_held() {
             return Forwarding::Congested;
         }
         link.forward(broadcast).map_or(Forwarding::NoLink, Forwarding::Sent)

@@ -1,7 +1,6 @@
 //! Holds commands during the moment between a promise and the start of the new primary.
 //!
-//! Without this wait, a switchover would make Sentinel name no primary, and would fail the reads on
-//! the successor.
+//! Without this wait, a switchover would make Sentinel name no primary.
 
 use std::time::Duration;
 

@@ -389,6 +389,9 @@ impl ReplicaHandle {
             return Err(ReadError::Fenced { by });
         }
         if self.shared.promotion.elects() {
+            if is_opening(view) {
+                Box::pin(self.wait_for_epoch_start(deadline)).await?;
+            }
             return self.check_leadership(deadline).await;
         }
         if view.epochs.at(view.commit) != Some(view.epoch) {
@@ -402,6 +405,14 @@ impl ReplicaHandle {
             };
         }
         Ok(Arc::clone(view))
+    }
+
+    /// Waits for the first fsync of a new primary, before which it would fail a leadership check.
+    async fn wait_for_epoch_start(&self, deadline: Instant) -> Result<(), ReadError> {
+        let mut views = self.shared.view.clone();
+        let started = views.wait_for(|view| !is_opening(view));
+        let is_in_time = timeout_at(deadline.into(), started).await.is_ok();
+        if is_in_time { Ok(()) } else { Err(self.unconfirmed()) }
     }
 
     /// Confirms with a majority that no newer primary has been elected, as in Raft's ReadIndex.
@@ -444,4 +455,8 @@ impl ReplicaHandle {
         let view = self.view();
         ReadError::Unconfirmed { position: view.visible, commit: view.commit }
     }
+}
+
+const fn is_opening(view: &View) -> bool {
+    matches!(view.role_state, RoleState::Primary { open: false, fenced_by: None, .. })
 }

@@ -1,6 +1,7 @@
 //! A graceful stop of the primary, as the clients of the other members see it.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -15,12 +16,14 @@ use crate::redis_pubsub::{expect_messages, subscribe};
 async fn start() -> (Cluster, FakeEtcd) {
     let (mut cluster, etcd) = prepare(SHORT_TTL).await;
     cluster.newer_settings = json!({ "redis": { "listen": ["127.0.0.1:0"] } });
-    cluster.dedicate_link(2, 0, Link::Open).await;
+    for (from, to) in [(2, 0), (0, 1), (0, 2)] {
+        cluster.dedicate_link(from, to, Link::Open).await;
+    }
     cluster.launch().await;
     cluster.promote(0).await;
     assert_eq!(primary(&cluster, &etcd).await, 0);
     assert_eq!(cluster.put(0, "fixed?ack=all", "v").await.status, 200);
-    for node in [1, 2] {
+    for node in 0..3 {
         let mut client = RedisClient::of_node(&cluster, node).await;
         eventually("the node knows all addresses", async || {
             client.call("SENTINEL sentinels main").await.unwrap().starts_with("*2")
@@ -75,4 +78,16 @@ async fn stopping_primary_promotes_member_that_keeps_up() {
     assert!(String::from_utf8(events).unwrap().contains("+switch-master"));
     assert_eq!(cluster.status(1).await["role"], "primary");
     assert_eq!(cluster.put(2, "key", "1").await.status, 200);
+}
+
+#[tokio::test]
+async fn stopping_primary_announces_distant_successor() {
+    let (mut cluster, _etcd) = start().await;
+    let mut sentinel = RedisClient::of_node(&cluster, 0).await;
+    subscribe(&mut sentinel, "SUBSCRIBE +switch-master").await;
+    let distant = Link::Latency { delay: Duration::from_millis(150), jitter: Duration::ZERO };
+    cluster.set_dedicated_links(0, distant);
+    let old = cluster.nodes[0].take().unwrap();
+    let (_, events) = tokio::join!(old.stop(), sentinel.receive_to_end());
+    assert!(String::from_utf8(events).unwrap().contains("+switch-master"));
 }

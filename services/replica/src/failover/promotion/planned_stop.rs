@@ -18,6 +18,8 @@ use crate::pubsub::Bus;
 
 /// Time after which the node stops without a successor, and leaves the election to the others.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time for which the node waits until it follows its successor. Only then can it name that to clients.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time in which the last forwarded requests arrive, and Sentinel clients get `+switch-master`.
 const LINGER: Duration = Duration::from_millis(250);
 
@@ -50,6 +52,9 @@ impl Promotion {
         bus.announce_handover();
         let promoted = self.request(successor, |wait_ms| MemberOp::Lead { wait_ms }, deadline);
         promoted.await.map_err(PromotionError::NoSuccessor)?;
+        let mut views = self.view.clone();
+        let follows = views.wait_for(|view| view.role != Role::Primary && view.is_connected());
+        let _ = timeout(FOLLOW_TIMEOUT, follows).await;
         sleep(LINGER).await;
         Ok(())
     }

@@ -100,9 +100,14 @@ impl BusFollower {
     }
 
     async fn changed_from(&self, source: &Source) {
-        while self.source().as_ref() == Some(source) {
+        while self.source().as_ref() == Some(source) || self.is_finishing_epoch() {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// In a handover, the election can overtake the last messages, which wait for this node's disk.
+    fn is_finishing_epoch(&self) -> bool {
+        self.replica.view().role != Role::Primary && self.replica.shared.bus.awaits_end()
     }
 
     /// Returns only after the last message of the epoch.
