@@ -12,7 +12,7 @@ use client::etcd::{GrpcClient, GrpcCode};
 use client::{TlsConfig, TlsStream};
 use erased::SortErased as _;
 use http::StatusCode;
-use tokio::net::TcpStream;
+use runtime::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::either::Either;
 
@@ -144,8 +144,7 @@ impl Attempt<'_> {
         address: &str,
         uses_tls: bool,
     ) -> Result<Either<TlsStream<TcpStream>, TcpStream>, ProbeError> {
-        let resolved = tokio::net::lookup_host(address).await;
-        let mut resolved: Vec<_> = resolved.map_err(|_| ProbeError::Unreachable)?.collect();
+        let mut resolved = lookup_host(address).await.map_err(|_| ProbeError::Unreachable)?;
         if self.quotes_response && resolved.iter().any(is_link_local) {
             return Err(ProbeError::LinkLocal);
         }
@@ -157,7 +156,8 @@ impl Attempt<'_> {
         }
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = if self.server_name.is_empty() { host } else { self.server_name };
-        self.tls.secure(name, None, stream).await.map(Either::Left).map_err(|_| ProbeError::Tls)
+        let secured = self.tls.secure_socket(name, None, stream).await;
+        secured.map(Either::Left).map_err(|_| ProbeError::Tls)
     }
 
     /// Tries the addresses in order, each for an equal share of the timeout.

@@ -130,6 +130,15 @@ impl Node {
         eventually("the write succeeds", async || status_of(put()).await < 300).await;
     }
 
+    /// Transfers the leadership to this node.
+    pub(crate) async fn lead(&self) {
+        let request = serde_json::json!({ "to": self.config.base.node });
+        eventually("the node leads", async || {
+            status_of(self.post("/v1/cluster/transfer", &request)).await == 200
+        })
+        .await;
+    }
+
     /// Grants a lease and returns its ID.
     pub(crate) async fn grant(&self, ttl_seconds: u64) -> String {
         let request = serde_json::json!({ "ttl_seconds": ttl_seconds });

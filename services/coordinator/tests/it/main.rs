@@ -53,6 +53,7 @@ mod rolling_restart;
 mod safe_to_stop;
 mod server;
 mod services;
+mod slow_links;
 mod stream;
 mod tokens_file;
 mod trace;

@@ -2,10 +2,12 @@
 //! and against a real Consul.
 
 mod blocking;
+mod check_outages;
 mod checks;
 mod datacenters;
 mod dns;
 mod errors;
+mod fan_out;
 mod hosts;
 mod locks;
 mod registry;

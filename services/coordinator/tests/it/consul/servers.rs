@@ -1,6 +1,6 @@
 //! What the members of a cluster report about each other and about their own staleness.
 
-use reqwest::Client;
+use reqwest::{Body, Client};
 use serde_json::{Value, json};
 use simulator::{Link, World};
 use testkit::eventually;
@@ -9,26 +9,26 @@ use super::{each, index};
 use crate::cluster_fixture::{Node, bootstrap, open, status_of};
 use crate::server::Response;
 
-const CONSUL_PORT: u16 = 8500;
+pub(super) const CONSUL_PORT: u16 = 8500;
 
 /// A simulated member with Consul's HTTP API.
-struct Member(Node);
+pub(super) struct Member(pub(super) Node);
 
 impl Member {
     fn url(&self, path: &str) -> String {
         format!("http://{}/v1/{path}", self.0.machine().address(CONSUL_PORT))
     }
 
-    async fn get(&self, path: &str) -> Response {
+    pub(super) async fn get(&self, path: &str) -> Response {
         Response::read(open(Client::new().get(self.url(path))).await).await
     }
 
-    async fn put(&self, path: &str, body: &'static str) {
+    pub(super) async fn put(&self, path: &str, body: impl Into<Body>) {
         assert_eq!(status_of(Client::new().put(self.url(path)).body(body)).await, 200, "{path}");
     }
 
     /// Polls `GET path` until its JSON `matches`.
-    async fn until(&self, path: &str, matches: impl Fn(&Value) -> bool) {
+    pub(super) async fn until(&self, path: &str, matches: impl Fn(&Value) -> bool) {
         eventually(&format!("GET {path} matches"), async || {
             let json = self.get(path).await.json();
             if matches(&json) { Ok(()) } else { Err(json) }
@@ -37,13 +37,16 @@ impl Member {
     }
 }
 
-async fn start_three(world: &World) -> [Member; 3] {
-    let nodes = ["a", "b", "c"].map(|name| {
-        let mut node = Node::simulated(world, name);
-        let settings = json!({ "consul": { "listen": [node.machine().address(CONSUL_PORT)] } });
-        node.options.extensions = node.options.extensions.clone().with_service(&settings);
-        node
-    });
+/// A simulated node with Consul's HTTP API that is not running yet.
+pub(super) fn consul_node(world: &World, name: &str) -> Node {
+    let mut node = Node::simulated(world, name);
+    let settings = json!({ "consul": { "listen": [node.machine().address(CONSUL_PORT)] } });
+    node.options.extensions = node.options.extensions.clone().with_service(&settings);
+    node
+}
+
+pub(super) async fn start_three(world: &World) -> [Member; 3] {
+    let nodes = ["a", "b", "c"].map(|name| consul_node(world, name));
     Box::pin(bootstrap(nodes)).await.map(Member)
 }
 
