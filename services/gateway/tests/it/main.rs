@@ -11,6 +11,7 @@ mod admin_listener;
 mod applications;
 mod async_authorization;
 mod async_calls;
+mod async_failover;
 mod balance;
 mod bodies;
 mod breaker_attribution;
