@@ -43,6 +43,7 @@ pub enum Feature {
     DeadLetterSources,
     TransactionEpochs,
     BatchedIds,
+    LeaderEpochs,
 }
 
 impl Feature {
@@ -77,6 +78,7 @@ impl Feature {
             Self::DeadLetterSources => (14, "queries for the sources of dead letters"),
             Self::TransactionEpochs => (14, "version 2 of Kafka's transaction protocol"),
             Self::BatchedIds => (14, "batches with deduplication IDs"),
+            Self::LeaderEpochs => (14, "Kafka's leader epochs"),
         }
     }
 
@@ -174,6 +176,7 @@ mod tests {
             (Feature::GuardedWrites, OutboxCommand::VERSION),
             (Feature::DeadLetterSources, OutboxCommand::VERSION),
             (Feature::TransactionEpochs, OutboxCommand::VERSION),
+            (Feature::LeaderEpochs, OutboxCommand::VERSION),
         ];
         for (feature, version) in releases {
             assert_eq!(feature.version(), version, "{feature:?}");

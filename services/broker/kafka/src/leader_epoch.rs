@@ -7,10 +7,14 @@
 //!
 //! **Invariant:** no epoch exceeds the current second, so the epochs of a name never decrease.
 //!
-//! A missing epoch is always safe, because it makes clients forget theirs. A partition without a leader
-//! has none: the term of a failed candidate could hide a leader that is still working.
+//! A partition without a leader has no epoch: the term of a failed candidate could hide a leader that is
+//! still working.
+//!
+//! A missing epoch makes most clients forget theirs, but older releases of librdkafka 2 treat it as
+//! outdated. Release 0.3.0 reports none, so the epochs start only when a rollback is no longer possible.
 
 use broker_core::directory::{PartitionHandle, TopicHandle};
+use broker_core::features::Feature;
 use broker_core::topics::leader::Leader;
 use kafka::{Error, ErrorCode};
 
@@ -40,6 +44,9 @@ fn unlimited_epoch(topic: &TopicHandle, leader: Leader) -> Option<i32> {
 
 impl Client {
     pub(crate) fn leader_epoch(&self, topic: &TopicHandle, leader: Leader) -> i32 {
+        if !self.broker().node.directory().supports(Feature::LeaderEpochs) {
+            return NO_EPOCH;
+        }
         unlimited_epoch(topic, leader).map_or(NO_EPOCH, |epoch| epoch.min(self.epoch_limit()))
     }
 

@@ -140,7 +140,7 @@ impl Reconciler {
         changes.extend(std::mem::take(&mut self.deferred).into_iter().map(ChangedItem::Group));
         for item in &changes {
             match item {
-                ChangedItem::Broker(node) => self.update_peer(&catalog, *node),
+                ChangedItem::Broker(node) => self.update_peer(&catalog, &mut directory, *node),
                 ChangedItem::Topic(name) => self.update_topic(&catalog, &mut directory, name),
                 ChangedItem::Queue(name) => self.update_queue(&catalog, &mut directory, name),
                 ChangedItem::Streams => self.update_streams(&catalog, &mut directory),
@@ -216,12 +216,17 @@ impl Reconciler {
         }
     }
 
-    fn update_peer(&self, catalog: &Catalog, node: NodeId) {
+    fn update_peer(&self, catalog: &Catalog, directory: &mut Directory, node: NodeId) {
         let peers = &self.router.peers;
-        match catalog.brokers().get(&node) {
-            Some(broker) => peers.insert(node, &broker.announced.name, &broker.announced.peer_url),
-            None => peers.remove(node),
+        if let Some(broker) = catalog.brokers().get(&node) {
+            peers.insert(node, &broker.announced.name, &broker.announced.peer_url);
+            return;
         }
+        // A removal that is replayed after a start may be of any age.
+        if self.router.node.complete_directory().is_ok() {
+            directory.note_removal(node, peers.kafka_listeners(node), self.router.node.now_ms());
+        }
+        peers.remove(node);
     }
 
     fn update_topic(&self, catalog: &Catalog, directory: &mut Directory, name: &Name) {

@@ -7,6 +7,7 @@ mod captures;
 mod delivery_gate;
 mod group_route;
 mod initial_gap;
+mod removed_brokers;
 mod topic_id;
 mod topic_watchers;
 
@@ -43,6 +44,7 @@ pub(crate) use delivery_gate::Pause;
 pub use group_route::GroupVersion;
 pub(crate) use group_route::{GroupRoute, LeaderTerm, LocalReplica, ReplicaFault, RouteTarget};
 pub(crate) use initial_gap::InitialGap;
+pub use removed_brokers::RemovedBroker;
 pub use topic_id::kafka_topic_id;
 pub(crate) use topic_watchers::{ChangedTopics, TopicWatch, TopicWatchers};
 
@@ -85,6 +87,8 @@ pub struct Directory {
     pub(crate) topic_watchers: TopicWatchers,
     /// Empty until a broker has a Kafka listener.
     pub brokers: Arc<BTreeMap<NodeId, BrokerView>>,
+    /// The latest brokers that were removed while this one was running, newest first.
+    pub removed_brokers: Vec<Arc<RemovedBroker>>,
     pub storage_limits: StorageLimits,
     pub routing: RoutingTable,
     pub captures: Arc<CaptureIndex>,
@@ -249,7 +253,7 @@ impl Directory {
     }
 
     /// Returns true if every broker supported the feature at this revision.
-    pub(crate) const fn supports(&self, feature: Feature) -> bool {
+    pub const fn supports(&self, feature: Feature) -> bool {
         feature.is_in(self.min_version)
     }
 

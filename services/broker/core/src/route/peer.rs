@@ -214,6 +214,12 @@ impl Peers {
         peers.get(&node)?.probe.kafka_listeners().get(name).cloned()
     }
 
+    /// Like [`Self::kafka_listener`], for all named listeners.
+    pub(crate) fn kafka_listeners(&self, node: NodeId) -> NamedKafkaAddresses {
+        let peers = self.peers.lock();
+        peers.get(&node).map(|peer| peer.probe.kafka_listeners().clone()).unwrap_or_default()
+    }
+
     pub(super) fn probe(&self, node: NodeId) -> Option<Arc<PeerProbe>> {
         Some(self.peers.lock().get(&node)?.probe.clone())
     }

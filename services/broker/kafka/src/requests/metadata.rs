@@ -22,7 +22,7 @@ use kafka::protocol::apis::metadata::{
 
 use super::topics::Mode;
 use crate::client::Client;
-use crate::routing::{self, ListedBroker};
+use crate::routing::{self, Endpoint, ListedBroker};
 
 /// Maximum number of topics that are looked up or created together.
 const CONCURRENCY: usize = 16;
@@ -106,16 +106,37 @@ impl Client {
         self.known_topics().iter().map(|topic| topic.name.to_string()).collect()
     }
 
+    fn is_librdkafka(&self) -> bool {
+        let software = self.software.as_deref().unwrap_or_default();
+        software.contains("rdkafka") || software.starts_with("confluent-kafka")
+    }
+
+    /// Adds the removed brokers that librdkafka may still have cached. It omits one whose address is in
+    /// use again, because the client would take one broker for two.
+    fn add_removed_brokers(&self, brokers: &mut Vec<ListedBroker>) {
+        let node = &self.broker().node;
+        let directory = node.directory();
+        for removed in &directory.removed_brokers {
+            let time = Duration::from_millis(node.now_ms().saturating_sub(removed.down_since_ms));
+            if time < LISTED_WHILE_DOWN_FOR_LIBRDKAFKA
+                && let Some(address) = removed.address(self.listener.as_deref())
+                && brokers.iter().all(|broker| broker.endpoint.address != *address)
+            {
+                let endpoint = Endpoint { id: removed.kafka_id, address: address.clone() };
+                brokers.push(ListedBroker { endpoint, rack: None, down_for: Some(time) });
+            }
+        }
+    }
+
     /// Returns the time for which this client's list keeps a broker that is down.
     fn listed_while_down(&self) -> Duration {
-        let software = self.software.as_deref().unwrap_or_default();
         if self.is_broker_stalled() {
             // The broker may have returned since this one last heard from the catalog.
             Duration::MAX
         } else if self.is_java {
             // Kafka's tools fail to list groups and transactions unless every listed broker responds.
             Duration::ZERO
-        } else if software.contains("rdkafka") || software.starts_with("confluent-kafka") {
+        } else if self.is_librdkafka() {
             LISTED_WHILE_DOWN_FOR_LIBRDKAFKA
         } else {
             LISTED_WHILE_DOWN
@@ -129,7 +150,11 @@ impl Client {
         let leaders: BTreeSet<i32> = partitions.map(|partition| partition.leader_id).collect();
         let mut brokers = Vec::new();
         let limit = self.listed_while_down();
-        for ListedBroker { endpoint, rack, down_for } in self.listed_brokers() {
+        let mut listed = self.listed_brokers();
+        if self.is_librdkafka() {
+            self.add_removed_brokers(&mut listed);
+        }
+        for ListedBroker { endpoint, rack, down_for } in listed {
             if down_for.is_none_or(|time| time < limit) || leaders.contains(&endpoint.id) {
                 let broker = MetadataResponseBroker::default()
                     .node_id(endpoint.id)

@@ -1,8 +1,11 @@
 //! The brokers and groups that clients see while a broker is partitioned, paused or down.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use broker_testkit::cluster_fixture::Cluster;
+use broker_testkit::poll::eventually;
+use broker_testkit::requests::SendRequest as _;
 use kafka::ErrorCode;
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::api_versions::ApiVersionsRequest;
@@ -17,6 +20,15 @@ use crate::brokers::{
 use crate::client::Client;
 use crate::groups::{GROUP, join_request, new_member_id, sync_request};
 use crate::requests::metadata_request;
+
+async fn connect_as(library: &str, address: SocketAddr) -> Client {
+    let mut client = Client::connect(address).await;
+    let greeting = ApiVersionsRequest::default()
+        .client_software_name(library.into())
+        .client_software_version("1".into());
+    client.call_version(greeting, 3).await;
+    client
+}
 
 #[test]
 fn partitioned_broker_names_all_brokers_and_closes_connection() {
@@ -67,15 +79,36 @@ fn stopped_broker_stays_listed_for_time_that_depends_on_client() {
         {
             sleep(Duration::from_secs(seconds)).await;
             for (library, count) in libraries.into_iter().zip(listed) {
-                let mut client = Client::connect(addresses[0]).await;
-                let greeting = ApiVersionsRequest::default()
-                    .client_software_name(library.into())
-                    .client_software_version("1".into());
-                client.call_version(greeting, 3).await;
+                let mut client = connect_as(library, addresses[0]).await;
                 let metadata = client.call(metadata_request("orders")).await;
                 assert_eq!(metadata.brokers.len(), count, "{library} after {seconds} s");
                 assert_eq!(metadata.topics[0].partitions[0].isr_nodes.len(), in_sync);
             }
+        }
+    });
+}
+
+#[test]
+fn removed_broker_of_cluster_with_transactions_stays_listed_only_for_librdkafka() {
+    simulator::test(async |world| {
+        const TRANSACTION_KEY_TYPE: i8 = 1;
+        let (cluster, addresses) = start_default_cluster(&world).await;
+        let mut admin = connect_when_ready(addresses[0], Auth::Off, 3).await;
+        admin.create("orders", 1).await;
+        let search = FindCoordinatorRequest::default().key_type(TRANSACTION_KEY_TYPE);
+        admin.call_version(search.key("billing".into()), 3).await;
+
+        cluster.post(0, "/v1/cluster/members/b3/drain", json!({})).await;
+        eventually("the broker is removed", async || {
+            let removal = cluster.request(0, "DELETE".parse().unwrap(), "/v1/cluster/members/b3");
+            matches!(removal.send_when_available().await.status().as_u16(), 204 | 404)
+        })
+        .await;
+        sleep(Duration::from_secs(10)).await;
+        for (library, count) in [("apache-kafka-java", 2), ("kgo", 2), ("librdkafka", 3)] {
+            let mut client = connect_as(library, addresses[0]).await;
+            let metadata = client.call(metadata_request("orders")).await;
+            assert_eq!(metadata.brokers.len(), count, "{library}");
         }
     });
 }
