@@ -3,7 +3,8 @@
 import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager
 
 from ..cluster import Cluster, Node
 
@@ -20,6 +21,22 @@ FanOut = Callable[[Cluster, int], AbstractContextManager[Deliver]]
 def spread(cluster: Cluster, count: int) -> Iterator[Node]:
     """Yields the node of each of `count` receivers."""
     return itertools.islice(itertools.cycle(cluster.nodes), count)
+
+
+@contextmanager
+def long_polls(
+    cluster: Cluster, count: int, poll: Callable[[int, Node], bytes], publish: Callable[[bytes], bytes]
+) -> Iterator[Deliver]:
+    """Starts the `poll` of each receiver in its own thread. `publish` returns the bytes that all must receive."""
+    with ThreadPoolExecutor(count) as pool:
+        bodies = pool.map(poll, range(count), spread(cluster, count))
+
+        def deliver(payload: bytes) -> Iterator[bool]:
+            expected = publish(payload)
+            for body in bodies:
+                yield body == expected
+
+        yield deliver
 
 
 class Client(ABC):

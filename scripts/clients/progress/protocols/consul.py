@@ -1,14 +1,17 @@
 """Consul's HTTP API with py-consul, and its DNS interface with dnspython."""
 
 import time
+from contextlib import AbstractContextManager
+from typing import Any
 
 import consul
 import dns.resolver
 
-from ..cluster import PORTS
-from .client import TIMEOUT_SECONDS, Client
+from ..cluster import PORTS, Cluster, Node
+from .client import FAN_OUT_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, Deliver, long_polls
 
 FIRST_PORT = 1024
+MAX_VALUE_BYTES = 512 << 10
 POLL_SECONDS = 0.02
 # A stopped node does not reject a datagram in a way that dnspython notices, so each lookup waits this long for it.
 NAMESERVER_TIMEOUT_SECONDS = 0.2
@@ -60,3 +63,25 @@ class Lookups(Keys):
             if time.monotonic() > deadline:
                 raise TimeoutError(f"{answer.nameserver} keeps returning a stale record")
             time.sleep(POLL_SECONDS)
+
+
+def fan_out(cluster: Cluster, count: int) -> AbstractContextManager[Deliver]:
+    """Blocks on one key, and on its prefix in turn. The value is as much of the payload as Consul allows."""
+
+    def keys(node: Node) -> Any:
+        return consul.Consul(node.host.address, PORTS["consul"], token=cluster.token).kv
+
+    def publish(payload: bytes) -> bytes:
+        value = payload[:MAX_VALUE_BYTES]
+        keys(cluster.nodes[0]).put("fan-out", value)
+        return value
+
+    def poll(number: int, node: Node) -> bytes:
+        is_prefix = number % 2 == 0
+        _, found = keys(node).get("fan-out", index=index, recurse=is_prefix, wait=f"{FAN_OUT_TIMEOUT_SECONDS}s")
+        entry = found[0] if is_prefix else found
+        return bytes(entry["Value"])
+
+    publish(b"first")
+    index, _ = keys(cluster.nodes[0]).get("fan-out")
+    return long_polls(cluster, count, poll, publish)

@@ -40,4 +40,4 @@ class Stream(rest.Writer):
 
 def fan_out(cluster: Cluster, count: int) -> AbstractContextManager[Deliver]:
     create_stream(cluster)
-    return rest.fan_out_events(cluster, count, f"{PATH}?offset=-1&live=sse", ("POST", PATH))
+    return rest.fan_out_events(cluster, [f"{PATH}?offset=-1&live=sse"] * count, ("POST", PATH))

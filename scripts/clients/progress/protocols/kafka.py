@@ -1,11 +1,13 @@
 """The Kafka protocol with librdkafka, with its default timeouts and backoffs."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaException, Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
-from ..cluster import NODES
-from .client import Client
+from ..cluster import NODES, Cluster
+from .client import FAN_OUT_TIMEOUT_SECONDS, Client, Deliver
 
 TOPIC = "kafka"
 
@@ -72,3 +74,31 @@ class GroupConsumer(KafkaClient):
 
     def close(self) -> None:
         self.consumer.close()
+
+
+@contextmanager
+def fan_out(cluster: Cluster, count: int) -> Iterator[Deliver]:
+    """Assigns one partition to all consumers."""
+    client = TopicProducer(cluster, 0, reads=False)
+    client.prepare()
+    producer = Producer(client.settings() | {"message.max.bytes": 2 << 20})
+    consumers = [
+        Consumer(client.settings() | {"group.id": "fan-out", "enable.auto.commit": False}) for _ in range(count)
+    ]
+    for consumer in consumers:
+        consumer.assign([TopicPartition(TOPIC, 0, 0)])
+
+    def deliver(payload: bytes) -> Iterator[bool]:
+        producer.produce(TOPIC, payload, partition=0)
+        producer.flush(FAN_OUT_TIMEOUT_SECONDS)
+        for consumer in consumers:
+            message = consumer.poll(FAN_OUT_TIMEOUT_SECONDS)
+            if message is None:
+                raise TimeoutError("a consumer has not received the record")
+            yield message.value() == payload
+
+    if not all(deliver(b"first")):
+        raise RuntimeError("a consumer has not started to fetch")
+    yield deliver
+    for consumer in consumers:
+        consumer.close()

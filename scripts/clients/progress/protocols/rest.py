@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 import httpx
+from qa.growth.client import concurrently
 
 from ..cluster import TOPIC, Cluster
 from .client import FAN_OUT_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, Deliver, spread
@@ -56,12 +57,12 @@ class Keys(Writer):
 
 
 @contextmanager
-def fan_out_events(cluster: Cluster, count: int, stream_path: str, request: tuple[str, str]) -> Iterator[Deliver]:
+def fan_out_events(cluster: Cluster, paths: list[str], request: tuple[str, str]) -> Iterator[Deliver]:
     """Opens streams of server-sent events. `request` has the method and the path that publish to them."""
     with http_client(cluster, FAN_OUT_TIMEOUT_SECONDS) as http, ExitStack() as stack:
         streams = [
-            stack.enter_context(http.stream("GET", node.url + stream_path, headers={"accept": "text/event-stream"}))
-            for node in spread(cluster, count)
+            stack.enter_context(http.stream("GET", node.url + path, headers={"accept": "text/event-stream"}))
+            for node, path in zip(spread(cluster, len(paths)), paths, strict=True)
         ]
 
         def deliver(payload: bytes) -> Iterator[bool]:
@@ -85,8 +86,20 @@ def receives(stream: httpx.Response, payload: bytes) -> bool:
 
 
 def fan_out_live(cluster: Cluster, count: int) -> AbstractContextManager[Deliver]:
-    return fan_out_events(cluster, count, "/v1/live/subscribe/fan-out", ("POST", "/v1/live/publish/fan-out"))
+    return fan_out_events(cluster, ["/v1/live/subscribe/fan-out"] * count, ("POST", "/v1/live/publish/fan-out"))
 
 
 def fan_out_stored(cluster: Cluster, count: int) -> AbstractContextManager[Deliver]:
-    return fan_out_events(cluster, count, EVENT_STREAMS[cluster.service], cluster.write_request("fan-out"))
+    return fan_out_events(cluster, [EVENT_STREAMS[cluster.service]] * count, cluster.write_request("fan-out"))
+
+
+def fan_out_captured(cluster: Cluster, count: int) -> AbstractContextManager[Deliver]:
+    """Streams from queues that all capture one live subject."""
+    queues = [f"/v1/queues/fan-out-{number}" for number in range(count)]
+
+    def create(number: int) -> None:
+        cluster.nodes[0].admin.call("PUT", queues[number], {})
+        cluster.nodes[0].admin.call("PUT", f"{queues[number]}/capture", {"subjects": ["fan-out"]})
+
+    concurrently(count, create)
+    return fan_out_events(cluster, [f"{queue}/stream" for queue in queues], ("POST", "/v1/live/publish/fan-out"))
