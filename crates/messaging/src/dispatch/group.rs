@@ -28,6 +28,10 @@ impl Groups {
         self.0.get(&group).is_some_and(|ids| ids.first() == Some(&id))
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
     pub(super) fn len(&self, group: u64) -> usize {
         self.0.get(&group).map_or(0, BTreeSet::len)
     }

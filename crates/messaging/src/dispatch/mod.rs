@@ -374,6 +374,15 @@ impl Dispatcher {
         self.lookup(id).is_some()
     }
 
+    /// Returns the number of messages that have a group, a delay, a TTL or a delivery.
+    pub(crate) fn tracked_count(&self) -> usize {
+        self.tracked.len()
+    }
+
+    pub(crate) fn group_count(&self) -> usize {
+        self.groups.count()
+    }
+
     /// Returns the number of messages in `group`.
     #[must_use]
     pub fn len_of(&self, group: u64) -> usize {

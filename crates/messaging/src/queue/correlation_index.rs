@@ -15,6 +15,10 @@ pub(super) struct CorrelationIndex {
 }
 
 impl CorrelationIndex {
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
     /// Indexes a reply. Returns false if the correlation already has one.
     pub(super) fn insert(&mut self, correlation: u64, id: u64) -> bool {
         if self.by_correlation.contains_key(&correlation) {

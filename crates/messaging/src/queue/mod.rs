@@ -25,6 +25,7 @@ mod handover;
 mod leader;
 mod length_limit;
 mod lifetime;
+mod memory;
 mod options;
 mod outbox;
 mod redrive;

@@ -179,6 +179,27 @@ async fn memory_rejection(cluster: &Cluster, node: usize) -> Value {
 }
 
 #[test]
+fn message_with_group_delay_or_ttl_takes_more_of_budget_until_purged() {
+    simulator::test(async |world| {
+        let cluster = start_cluster(&world, BUDGET_BYTES).await;
+        cluster.put(0, "/v1/queues/tiny", json!({ "capacity": { "bytes": 1_024 } })).await;
+        for (field, value) in
+            [("group", json!("g")), ("delay_ms", json!(800_000)), ("ttl_ms", json!(800_000))]
+        {
+            let queue = format!("/v1/queues/{field}");
+            cluster.put(0, &queue, json!({ "fifo": field == "group" })).await;
+            let batch = format!("{}\n", json!({ "data": "x", field: value })).repeat(3);
+            let send = cluster.request(0, Method::POST, &format!("{queue}/messages"));
+            let send = send.header("content-type", "application/x-ndjson").body(batch);
+            read(send.send_once().await.unwrap()).await;
+            memory_rejection(&cluster, 0).await;
+            cluster.post(0, &format!("{queue}/purge"), json!({})).await;
+            sleep(Duration::from_secs(5)).await;
+        }
+    });
+}
+
+#[test]
 fn exhausted_memory_of_one_replica_rejects_sends_until_consumers_drain() {
     simulator::test(async |world| {
         let mut cluster = start_cluster(&world, BUDGET_BYTES).await;

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::machine;
 use crate::config::Settings;
 
-/// The default budget, as a percentage of the usable memory. A broker needs more than the rest to
-/// snapshot such a backlog.
+/// The default budget, as a percentage of the usable memory. The estimate of a large backlog already
+/// includes the memory for its snapshots.
 const DEFAULT_PERCENT: u64 = 90;
 
 /// The budget of this broker. Clones share it.

@@ -23,9 +23,6 @@ use super::stream_waiters::StreamWaiters;
 use crate::memory::{BacklogBudget, BacklogShare, CopyWindow};
 use crate::time::Time;
 
-/// The resident memory that a queued message takes on each replica.
-const QUEUED_MESSAGE_BYTES: u64 = 110;
-
 #[derive(Debug, Default)]
 pub(crate) struct CatalogMachine {
     pub state: Catalog,
@@ -186,7 +183,7 @@ impl HostedMachine for PartitionMachine {
 
 impl QueueMachine {
     fn count_memory(&mut self) {
-        self.memory.set(self.state.len() * QUEUED_MESSAGE_BYTES);
+        self.memory.set(self.state.backlog_memory_bytes());
     }
 }
 
