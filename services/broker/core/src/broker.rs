@@ -145,6 +145,11 @@ impl Broker {
         }
     }
 
+    /// Resolves during a graceful shutdown, when the groups that have a successor are handed over.
+    pub async fn handed_over(&self) {
+        self.router.departures.handed_over.cancelled().await;
+    }
+
     /// Returns the dispatcher for the requests of other brokers.
     pub(crate) fn peer_ops(&self) -> PeerOps {
         PeerOps {

@@ -77,6 +77,7 @@ pub fn start(
     }
 
     let server = Arc::new(Server::new(context, settings, broker));
+    context.before_drain(Box::pin(Arc::clone(&server).redirect_clients()));
     for listener in listeners {
         let server = Arc::clone(&server);
         let name: Option<Arc<str>> = listener.name.map(Arc::from);

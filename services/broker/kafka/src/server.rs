@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker_core::Broker;
 use broker_core::config::Settings;
@@ -17,6 +18,9 @@ use crate::config::KafkaSettings;
 use crate::producer_ids::ProducerIds;
 use crate::rebalances::Rebalances;
 use crate::unserved::UnservedRequests;
+
+/// The time in which an active client gets `NOT_LEADER_OR_FOLLOWER`, backs off and requests metadata.
+const REDIRECT_TIME: Duration = Duration::from_millis(500);
 
 /// The state that the connections of all listeners share.
 pub(crate) struct Server {
@@ -74,6 +78,16 @@ impl Server {
             unserved: UnservedRequests::register(metrics),
             batch_sizes: BatchSizes::register(metrics),
             rebalances: Rebalances::register(metrics),
+        }
+    }
+
+    /// Delays the drain until the clients have had time to learn the new leaders. If its only connection
+    /// closes first, librdkafka waits for up to a second before it requests metadata.
+    pub(crate) async fn redirect_clients(self: Arc<Self>) {
+        self.broker.handed_over().await;
+        let has_peers = self.broker.node.directory().brokers.len() > 1;
+        if has_peers && self.connections.get() > 0.0 {
+            tokio::time::sleep(REDIRECT_TIME).await;
         }
     }
 }

@@ -48,7 +48,10 @@ impl Shutdown {
     /// Adds the steps to this broker's shutdown, and follows the shutdowns of its peers.
     pub(crate) fn register(self, context: &Context<Settings>, links: &Links) {
         let router = self.router.clone();
-        context.before_drain(Box::pin(async move { hand_over_all(&router).await }));
+        context.before_drain(Box::pin(async move {
+            hand_over_all(&router).await;
+            router.departures.handed_over.cancel();
+        }));
         self.extend_drain(context);
 
         let router = self.router.clone();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use consensus::NodeId;
 use mutex::Mutex;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::Router;
@@ -17,6 +18,8 @@ pub(crate) struct Departures {
     stopping: Mutex<Vec<NodeId>>,
     /// The peer calls that this broker is executing. It rejects new ones once this is closed.
     pub(crate) peer_calls: TaskTracker,
+    /// Cancelled when this broker has handed over its groups at the start of its shutdown.
+    pub(crate) handed_over: CancellationToken,
 }
 
 impl Departures {

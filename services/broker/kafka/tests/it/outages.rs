@@ -68,6 +68,26 @@ fn partitioned_broker_names_all_brokers_and_closes_connection() {
 }
 
 #[test]
+fn stopping_broker_names_its_successor_before_it_closes_connection() {
+    simulator::test(async |world| {
+        let (mut cluster, addresses) = start_default_cluster(&world).await;
+        connect_when_ready(addresses[0], Auth::Off, 3).await.create("orders", 1).await;
+        let leader = cluster.leader_of_topic(0, "orders").await;
+        let mut client = connect_when_ready(addresses[leader], Auth::Off, 3).await;
+        let own_id = client.wait_for_leaders("orders").await.topics[0].partitions[0].leader_id;
+
+        let refresh = async {
+            sleep(Duration::from_millis(400)).await;
+            assert_eq!(client.fetch("orders", 0).await.error_code, ErrorCode::NotLeaderOrFollower);
+            let metadata = client.wait_for_leaders("orders").await;
+            assert_ne!(metadata.topics[0].partitions[0].leader_id, own_id);
+            client.assert_closed().await;
+        };
+        tokio::join!(cluster.nodes[leader].stop(), refresh);
+    });
+}
+
+#[test]
 fn stopped_broker_stays_listed_for_time_that_depends_on_client() {
     simulator::test(async |world| {
         let (mut cluster, addresses) = start_default_cluster(&world).await;
