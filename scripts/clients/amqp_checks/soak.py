@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any
 
 import pika
+from pika.adapters.utils.connection_workflow import AMQPConnectorException
 from pika.exceptions import AMQPError, ChannelClosedByBroker, NackError, UnroutableError
 from qa.progress import Counters, require_progress
 from qa.servers import wait_until
@@ -23,6 +24,8 @@ from qa.servers import wait_until
 EXCHANGE = "soak.events"
 QUEUES = ("soak.amqp/billing", "soak.amqp/shipping")
 NOT_FOUND = 404
+# The handshake with a paused broker times out with an exception that is no AMQPError.
+CONNECTION_ERRORS = (AMQPError, AMQPConnectorException, OSError)
 WAIT_SECONDS = 180
 THINK_SECONDS = 0.1
 TEMPORARY_QUEUE_INTERVAL_SECONDS = 2
@@ -87,7 +90,7 @@ class Load:
     def repeat(self, work: Callable[[Any], None], url: str, busy: threading.Lock) -> None:
         """Gives each call of `work` a new connection."""
         while self.is_running.wait():
-            with busy, suppress(AMQPError, OSError):
+            with busy, suppress(*CONNECTION_ERRORS):
                 if self.is_running.is_set():
                     with self.channel(url) as channel:
                         work(channel)
@@ -111,7 +114,7 @@ class Load:
 
     def consume(self, url: str) -> None:
         while not self.is_stopped:
-            with suppress(AMQPError, OSError), self.channel(url) as channel:
+            with suppress(*CONNECTION_ERRORS), self.channel(url) as channel:
                 channel.basic_qos(prefetch_count=10)
                 for queue in QUEUES:
                     channel.basic_consume(queue, self.on_message, consumer_tag=queue)
@@ -150,7 +153,7 @@ class Load:
 
     def forget_deleted_queues(self) -> bool:
         """Returns true if no temporary queue is left."""
-        with suppress(AMQPError, OSError), self.channel(self.urls[0]) as channel:
+        with suppress(*CONNECTION_ERRORS), self.channel(self.urls[0]) as channel:
             for queue in list(self.unconsumed_queues):
                 channel.queue_delete(queue)
                 self.unconsumed_queues.remove(queue)
