@@ -42,7 +42,8 @@ class TransactionalProducer:
 
     def __init__(self, settings: dict[str, Any], name: str) -> None:
         self.name = name
-        self.settings = settings | {"transactional.id": name}
+        # Some faults stop all brokers. See "Metadata during failures" in docs/reference/broker/kafka.md.
+        self.settings = settings | {"transactional.id": name, "metadata.recovery.strategy": "none"}
         self.consumer = Consumer(settings | {"group.id": name})
         self.producer: Producer | None = None
         self.outcomes: list[Outcome] = []

@@ -8,6 +8,7 @@ CLIENTS: dict[str, list[type[Client]]] = {
         rest.Writer,
         kafka.TopicProducer,
         kafka.GroupConsumer,
+        kafka.Transactions,
         amqp.Queue,
         nats.Capture,
         sqs.Queue,

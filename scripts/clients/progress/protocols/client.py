@@ -46,7 +46,7 @@ class Client(ABC):
     fails_over = False
     """True if the library chooses another node by itself. Otherwise the driver does so after an error."""
     measures_writes = True
-    """False if the client exists only for its reads."""
+    """False if an operation of the client is not one write."""
 
     def __init__(self, cluster: Cluster, home: int, *, reads: bool) -> None:
         self.cluster = cluster

@@ -10,6 +10,7 @@ from ..cluster import NODES, Cluster
 from .client import FAN_OUT_TIMEOUT_SECONDS, Client, Deliver
 
 TOPIC = "kafka"
+TRANSACTION_TOPIC = "transactions"
 
 
 class KafkaClient(Client):
@@ -71,6 +72,31 @@ class GroupConsumer(KafkaClient):
             if message.error():
                 raise KafkaException(message.error())
             has_advanced |= message.partition() == self.home
+
+    def close(self) -> None:
+        self.consumer.close()
+
+
+class Transactions(KafkaClient):
+    """Each transaction has a record and an offset of the client's own group."""
+
+    protocol = "Kafka transactions"
+    measures_writes = False
+
+    def prepare(self) -> None:
+        self.nodes[0].admin.call("PUT", f"/v1/topics/{TRANSACTION_TOPIC}", {"partitions": NODES})
+
+    def connect(self) -> None:
+        self.consumer = Consumer(self.settings() | {"group.id": self.name})
+        self.producer = Producer(self.settings() | {"transactional.id": self.name})
+        self.producer.init_transactions()
+
+    def write(self) -> None:
+        self.producer.begin_transaction()
+        self.producer.produce(TRANSACTION_TOPIC, self.value, partition=self.home)
+        offsets = [TopicPartition(TRANSACTION_TOPIC, self.home, self.sequence)]
+        self.producer.send_offsets_to_transaction(offsets, self.consumer.consumer_group_metadata())
+        self.producer.commit_transaction()
 
     def close(self) -> None:
         self.consumer.close()

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 use broker_core::Broker;
 use chassis::Caller;
@@ -34,9 +35,16 @@ pub(crate) struct Client {
     pub(crate) keeps_older_transactions: bool,
     pub(crate) read_ahead: ReadAhead,
     pub(crate) last_commit: LastCommit,
+    /// The number of times that librdkafka has found no coordinator for a group.
+    pub(crate) failed_lookups: Arc<AtomicU32>,
 }
 
 impl Client {
+    pub(crate) fn is_librdkafka(&self) -> bool {
+        let software = self.software.as_deref().unwrap_or_default();
+        software.contains("rdkafka") || software.starts_with("confluent-kafka")
+    }
+
     pub(crate) fn broker(&self) -> &Broker {
         &self.server.broker
     }

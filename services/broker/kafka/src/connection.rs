@@ -158,6 +158,7 @@ impl Connection {
                 keeps_older_transactions: false,
                 read_ahead: ReadAhead::default(),
                 last_commit: LastCommit::default(),
+                failed_lookups: Arc::default(),
             },
             sasl: Sasl::NotStarted,
             producer: Producer::default(),

@@ -1,13 +1,21 @@
 //! `FindCoordinator`: the broker that coordinates a consumer group or a transactional ID.
+//!
+//! librdkafka's `send_offsets_to_transaction` looks for a group's coordinator three times within 0.3 s.
+//! It then waits, without a timeout, until one of its connections opens or closes (`rdkafka_coord.c`). The
+//! broker therefore stretches the attempts over an election, and closes the connection if the last fails.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use broker_core::directory::PartitionHandle;
+use chassis::wire::CloseReason;
 use kafka::protocol::apis::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, GROUP_KEY_TYPE,
 };
 use kafka::protocol::apis::{NO_NODE, NO_PORT};
 use kafka::{Error, ErrorCode};
+use tokio::time::{Instant, sleep};
 
 use super::groups::unavailable;
 use crate::client::Client;
@@ -17,6 +25,10 @@ use crate::routing::Endpoint;
 const WITH_SEVERAL_KEYS: i16 = 4;
 /// The key is a transactional ID.
 const TRANSACTION_KEY_TYPE: i8 = 1;
+const LIBRDKAFKA_ATTEMPTS: u32 = 3;
+/// The time for which one attempt waits for a leader. It delays the later responses of its connection.
+const LEADER_WAIT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The coordinators that one request has found. A search can take a call to each broker.
 type FoundCoordinators = Vec<(Arc<PartitionHandle>, Coordinator)>;
@@ -35,10 +47,36 @@ fn entry(result: Result<Endpoint, Error>) -> Coordinator {
     }
 }
 
+fn lacks_coordinator(response: &FindCoordinatorResponse) -> bool {
+    let codes = response.coordinators.iter().map(|coordinator| coordinator.error_code);
+    codes.chain([response.error_code]).any(|code| code == ErrorCode::CoordinatorNotAvailable)
+}
+
 impl Client {
     pub(super) async fn find_coordinator(
         &self,
         request: FindCoordinatorRequest,
+        version: i16,
+    ) -> Result<FindCoordinatorResponse, CloseReason> {
+        let may_hang = self.is_librdkafka() && request.key_type == GROUP_KEY_TYPE;
+        let deadline = Instant::now() + LEADER_WAIT;
+        loop {
+            let response = self.look_up_coordinators(&request, version).await;
+            if !may_hang || !lacks_coordinator(&response) {
+                return Ok(response);
+            }
+            if Instant::now() >= deadline || self.is_broker_stalled() {
+                let attempts = self.failed_lookups.fetch_add(1, Relaxed) + 1;
+                let is_last = attempts >= LIBRDKAFKA_ATTEMPTS;
+                return if is_last { Err(CloseReason::Finished) } else { Ok(response) };
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn look_up_coordinators(
+        &self,
+        request: &FindCoordinatorRequest,
         version: i16,
     ) -> FindCoordinatorResponse {
         let mut response = FindCoordinatorResponse::default();
@@ -52,9 +90,9 @@ impl Client {
                 .host(only.host)
                 .port(only.port);
         }
-        for key in request.coordinator_keys {
-            let coordinator = self.coordinator(request.key_type, &key, &mut found).await;
-            response.coordinators.push(coordinator.key(key));
+        for key in &request.coordinator_keys {
+            let coordinator = self.coordinator(request.key_type, key, &mut found).await;
+            response.coordinators.push(coordinator.key(key.clone()));
         }
         response
     }

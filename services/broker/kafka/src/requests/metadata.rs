@@ -106,11 +106,6 @@ impl Client {
         self.known_topics().iter().map(|topic| topic.name.to_string()).collect()
     }
 
-    fn is_librdkafka(&self) -> bool {
-        let software = self.software.as_deref().unwrap_or_default();
-        software.contains("rdkafka") || software.starts_with("confluent-kafka")
-    }
-
     /// Adds the removed brokers that librdkafka may still have cached. It omits one whose address is in
     /// use again, because the client would take one broker for two.
     fn add_removed_brokers(&self, brokers: &mut Vec<ListedBroker>) {

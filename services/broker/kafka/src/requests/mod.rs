@@ -71,7 +71,7 @@ impl Client {
             Request::ListOffsets(request) => self.list_offsets(request, version).await.into(),
 
             Request::FindCoordinator(request) => {
-                self.find_coordinator(request, version).await.into()
+                self.find_coordinator(request, version).await?.into()
             }
             Request::JoinGroup(request) => self.join_group(request, header).await.into(),
             Request::SyncGroup(request) => self.sync_group(request, version).await.into(),

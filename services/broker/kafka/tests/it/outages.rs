@@ -88,6 +88,26 @@ fn stopping_broker_names_its_successor_before_it_closes_connection() {
 }
 
 #[test]
+fn last_failed_coordinator_lookup_of_librdkafka_closes_connection() {
+    simulator::test(async |world| {
+        let (cluster, addresses) = start_default_cluster(&world).await;
+        connect_when_ready(addresses[0], Auth::Off, 3).await.find_coordinator(GROUP).await;
+        let lookup = FindCoordinatorRequest::default().key(GROUP.into());
+        let mut client = connect_as("librdkafka", addresses[0]).await;
+        cluster.isolate(0);
+        let mut failures = 0;
+        loop {
+            client.send_version(lookup.clone(), 2).await;
+            let Some(found) = client.try_receive::<FindCoordinatorRequest>().await else { break };
+            failures += u32::from(found.error_code != ResponseCode::NONE);
+            assert!(failures < 3, "the client gives up on an open connection");
+            sleep(Duration::from_millis(100)).await;
+        }
+        assert!(failures > 0, "no lookup has failed");
+    });
+}
+
+#[test]
 fn stopped_broker_stays_listed_for_time_that_depends_on_client() {
     simulator::test(async |world| {
         let (mut cluster, addresses) = start_default_cluster(&world).await;
