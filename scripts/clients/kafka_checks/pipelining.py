@@ -9,6 +9,7 @@ from .cluster import JAVA, SOURCES
 
 TOPIC = "Soak.Pipelined"
 CONNECTION_TOPIC = "Soak.Connections"
+NO_OFFSET = -1
 
 
 @dataclass(frozen=True)
@@ -54,6 +55,8 @@ class PipeliningProducers:
     def suspend(self, seconds: float) -> None:
         self.command(b"suspend")
         if not self.is_suspended.wait(seconds):
+            # The program no longer reads its standard input, so it would outlive the run.
+            self.process.kill()
             raise TimeoutError("a Java producer has unacknowledged records")
 
     def resume(self) -> None:
@@ -64,7 +67,10 @@ class PipeliningProducers:
         """Compares the acknowledgements with the value at each offset of each partition."""
         errors = list(self.failures)
         for record in self.acknowledged:
-            if stored[record.partition].get(record.offset) != record.value:
+            log = stored[record.partition]
+            # DUPLICATE_SEQUENCE_NUMBER acknowledges a late retry without an offset.
+            candidates = log.values() if record.offset == NO_OFFSET else [log.get(record.offset)]
+            if record.value not in candidates:
                 errors.append(f"{record} is not in the log")
         for partition, values in enumerate(stored):
             next_numbers: dict[bytes, int] = {}

@@ -1,5 +1,7 @@
 //! Idempotent producers.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kafka::ErrorCode;
 use kafka::protocol::ResponseCode;
@@ -69,5 +71,31 @@ async fn second_batch_of_new_producer_cannot_overtake_first() {
     assert_eq!(early.error_code, ErrorCode::OutOfOrderSequenceNumber);
     assert_eq!(client.produce("orders", producer.batch(0, &["a"])).await.base_offset, 0);
     assert_eq!(client.produce("orders", producer.batch(1, &["b"])).await.base_offset, 1);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn late_retry_is_duplicate_only_if_it_is_certainly_stored() {
+    let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
+    client.create("orders", 1).await;
+    // A producer's ID must show that it is younger than the topic, despite any clock difference.
+    tokio::time::sleep(broker_core::time::MAX_CLOCK_DIFFERENCE + Duration::from_millis(10)).await;
+    let young = Producer::init(&mut client).await;
+    let of_unknown_age = Producer { id: i64::MAX, epoch: 0 };
+    for (producer, start) in [(young, 0), (of_unknown_age, 1)] {
+        for sequence in start..8 {
+            let stored = client.produce("orders", producer.batch(sequence, &["a"])).await;
+            assert_eq!(stored.error_code, ResponseCode::NONE);
+        }
+    }
+
+    let retry = client.produce("orders", young.batch(0, &["a"])).await;
+    assert_eq!(retry.error_code, ErrorCode::DuplicateSequenceNumber);
+    let overlapping = young.batch(7, &["a", "b"]);
+    for batch in [of_unknown_age.batch(0, &["b"]), overlapping, young.batch(i32::MAX, &["b"])] {
+        let rejected = client.produce("orders", batch).await;
+        assert_eq!(rejected.error_code, ErrorCode::OutOfOrderSequenceNumber);
+    }
+    assert_eq!(values(&client.fetch("orders", 0).await), ["a"; 15]);
     broker.stop().await;
 }

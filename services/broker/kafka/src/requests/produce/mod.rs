@@ -6,6 +6,7 @@
 
 mod convert;
 mod in_sync;
+mod late_retry;
 mod sequences;
 mod transaction;
 mod validate;
@@ -35,6 +36,7 @@ use crate::client::Client;
 use crate::trace::{BatchSummary, MAX_PARTITION_SPANS, Partition, PublishSpan, Tracer};
 use crate::{errors, routing};
 use convert::convert;
+use late_retry::SequenceRange;
 use sequences::{OldestBatches, TrackedBatch};
 use transaction::{AddedPartitions, IMPLICIT_ADD_VERSION};
 
@@ -102,6 +104,7 @@ struct AcceptedBatch {
     /// Both are `None` unless the producer is idempotent.
     tracked: Option<TrackedBatch>,
     sequence: Option<RecordSequence>,
+    range: Option<SequenceRange>,
 }
 
 struct ProposedBatch {
@@ -112,6 +115,7 @@ struct ProposedBatch {
     append_time: Option<i64>,
     /// `None` unless the producer is idempotent.
     tracked: Option<TrackedBatch>,
+    range: Option<SequenceRange>,
 }
 
 /// The facts about a request that apply to all of its batches.
@@ -268,6 +272,7 @@ impl Producer {
 
         let mut summary = BatchSummary::default();
         let mut append_time = None;
+        let mut range = None;
         // A topic has Kafka's settings, and a producer a transaction, only once all brokers store batches.
         let is_stored = topic.settings.has_kafka_settings()
             || batch.is_transactional()
@@ -275,6 +280,7 @@ impl Producer {
         let new_batch = if is_stored {
             let validated = client.validate_batch(batch, topic, &mut summary)?;
             append_time = validated.append_time;
+            range = SequenceRange::of(topic, batch, &validated.batch.valid);
             NewBatch::Stored(validated.batch)
         } else {
             NewBatch::Expanded(convert(
@@ -293,17 +299,17 @@ impl Producer {
             sequence = Some(recorded.map_err(errors::of_partition)?);
         }
         let partition = partition.clone();
-        Ok(AcceptedBatch { admitted, partition, summary, append_time, tracked, sequence })
+        Ok(AcceptedBatch { admitted, partition, summary, append_time, tracked, sequence, range })
     }
 }
 
 impl AcceptedBatch {
     async fn propose(self, tracer: Tracer<'_>, named: Partition<'_>) -> ProposedBatch {
-        let Self { admitted, partition, summary, append_time, tracked, sequence } = self;
+        let Self { admitted, partition, summary, append_time, tracked, sequence, range } = self;
         let span = tracer.publish_span(named, &summary);
         let topics = &tracer.client.broker().topics;
         let append = span.instrument(topics.append_in_order(admitted, sequence)).await;
-        ProposedBatch { append, partition, span, append_time, tracked }
+        ProposedBatch { append, partition, span, append_time, tracked, range }
     }
 }
 
@@ -345,10 +351,12 @@ fn rejected(client: &Client, rejection: Rejection) -> PartitionProduceResponse {
 impl ProposedBatch {
     /// Waits for the commit.
     async fn commit(self, client: &Client) -> Result<PartitionProduceResponse, Error> {
-        let Self { append, partition, span, append_time, tracked } = self;
+        let Self { append, partition, span, append_time, tracked, range } = self;
         let result = match span.instrument(append).await {
             Ok(appended) => Ok(appended.first.cast_signed()),
-            Err(error) => Err(errors::of_partition(error)),
+            Err(error) => {
+                Err(Box::pin(late_retry::classify(client, &partition, range, error)).await)
+            }
         };
         span.finish(&client.broker().node.tracer, &result);
         let base_offset = result?;

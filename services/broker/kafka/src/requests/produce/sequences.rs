@@ -115,7 +115,7 @@ impl TrackedBatch {
 }
 
 /// Returns true if the partition may have stored batches of the producer and lost its state.
-async fn may_be_forgotten(
+pub(super) async fn may_be_forgotten(
     client: &Client,
     topic: &TopicHandle,
     partition: &Arc<PartitionHandle>,
