@@ -44,6 +44,7 @@ class Load:
         self.producer = Producer(self.settings | {"enable.idempotence": True, "message.timeout.ms": 0})
         self.sent = 0
         self.acknowledged, self.consumed = new_log(), new_log()
+        self.acknowledged_without_offset: set[bytes | None] = set()
         self.committed = [0] * PARTITIONS
         self.errors: list[str] = []
         self.is_producing = threading.Event()
@@ -61,7 +62,11 @@ class Load:
 
     def produce(self) -> None:
         def report(_: object, message: Message) -> None:
-            self.store(self.acknowledged, message)
+            # The success of a later batch acknowledges one that has timed out, and gives it no offset.
+            if not message.error() and message.offset() is None:
+                self.acknowledged_without_offset.add(message.value())
+            else:
+                self.store(self.acknowledged, message)
 
         while self.is_producing.wait():
             with self.sending:
@@ -139,6 +144,9 @@ class Load:
         for number, partition in enumerate(stored):
             if list(partition.values()) != [b"%d" % value for value in range(number, self.sent, PARTITIONS)]:
                 self.errors.append(f"partition {number} has lost, duplicated or reordered a record")
+            for offset, value in partition.items():
+                if value in self.acknowledged_without_offset:
+                    self.acknowledged[number].setdefault(offset, value)
         if not stored == self.acknowledged == self.consumed:
             self.errors.append("the log differs from the acknowledgements, or from what the group has received")
         if self.errors:
