@@ -74,6 +74,8 @@ mod tls_remedy;
 mod transport;
 mod update;
 
+#[doc(hidden)]
+pub mod credentials;
 pub mod descriptors;
 pub mod endpoint;
 pub mod http;

@@ -4,13 +4,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use mutex::Mutex;
 use runtime::Subtask;
-use rustls::client::{ResolvesClientCert, Resumption, WantsClientCert, WebPkiServerVerifier};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, ConfigBuilder, InconsistentKeys, RootCertStore, SignatureScheme};
+use rustls::client::{Resumption, WantsClientCert};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use rustls_native_certs::{CertificateResult, load_native_certs};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -20,8 +17,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::Error;
 use crate::any_certificate::AnyCertificate;
-use crate::listed_certificate::ListedCertificate;
-use crate::pinned_certificate::{PinnedCertificate, public_key};
+use crate::credentials::{Authorities, ClientCertificate, Sessions, read_certified_key};
 use crate::tls_remedy::SettingNames;
 
 /// TLS settings of a client. By default it trusts the system's CAs, and [`TlsConfig::with_file`]
@@ -29,12 +25,11 @@ use crate::tls_remedy::SettingNames;
 /// certificate.
 #[derive(Debug, Default)]
 pub struct TlsConfig {
-    ca_certificates: Vec<CertificateDer<'static>>,
+    pub(crate) authorities: Option<Arc<Authorities>>,
     /// The system's CAs are not trusted.
     is_private: bool,
-    /// A server must present one of `ca_certificates` as its own.
-    is_pinned: bool,
-    client_certificate: Option<Arc<ClientCertificate>>,
+    sessions: Arc<Sessions>,
+    pub(crate) client_certificate: Option<Arc<ClientCertificate>>,
     pub(crate) setting_names: Option<SettingNames>,
     /// Built on first use, so that a process that never uses `https` does not load the system's
     /// CAs.
@@ -61,7 +56,12 @@ impl TlsConfig {
     ///
     /// Fails if the file cannot be read, contains no certificate, or contains an invalid one.
     pub fn with_file(path: &Path) -> Result<Self, Error> {
-        Ok(Self { ca_certificates: read_ca_certificates(path)?, ..Self::default() })
+        Authorities::open(path).map(Self::trusting)
+    }
+
+    fn trusting(authorities: Authorities) -> Self {
+        let sessions = authorities.sessions();
+        Self { authorities: Some(Arc::new(authorities)), sessions, ..Self::default() }
     }
 
     /// Like [`TlsConfig::with_file`], but does not trust the system's CAs.
@@ -80,7 +80,7 @@ impl TlsConfig {
     ///
     /// Fails like [`TlsConfig::with_file`].
     pub fn pinned(path: &Path) -> Result<Self, Error> {
-        Ok(Self { is_pinned: true, ..Self::with_only_file(path)? })
+        Ok(Self { is_private: true, ..Self::trusting(Authorities::open(path)?.pinned()) })
     }
 
     /// Accepts any server certificate. The connection is encrypted but the server is not
@@ -109,7 +109,7 @@ impl TlsConfig {
     /// Fails if a file cannot be read or parsed, or the certificate does not match the key.
     pub fn with_certificate(self, certificate: &Path, key: &Path) -> Result<Self, Error> {
         let client_certificate =
-            ClientCertificate(Mutex::new(read_certified_key(certificate, key)?));
+            ClientCertificate::open(certificate, key, Arc::clone(&self.sessions))?;
         let client_certificate = Some(Arc::new(client_certificate));
         Ok(Self { client_certificate, config: OnceCell::new(), ..self })
     }
@@ -134,14 +134,12 @@ impl TlsConfig {
     ///
     /// # Errors
     ///
-    /// Fails like [`TlsConfig::with_certificate`]. The previous certificate then stays in use.
+    /// Fails like [`TlsConfig::with_certificate`], or if the new certificate is outside its validity
+    /// period or has lost the usage `clientAuth`. The previous certificate then stays in use.
     pub fn reload_certificate(&self, certificate: &Path, key: &Path) -> Result<bool, Error> {
         let renewed = read_certified_key(certificate, key)?;
         let Some(client_certificate) = &self.client_certificate else { return Ok(false) };
-        let mut current = client_certificate.0.lock();
-        let has_changed = current.cert != renewed.cert;
-        *current = renewed;
-        Ok(has_changed)
+        client_certificate.replace(certificate, renewed)
     }
 
     /// Returns the rustls configuration, and builds it on the first call.
@@ -221,7 +219,6 @@ impl TlsConfig {
             }
             roots.add_parsable_certificates(system.certs);
         }
-        roots.add_parsable_certificates(self.ca_certificates.iter().cloned());
         let roots = Arc::new(roots);
         let config = builder(Arc::clone(&roots));
         let mut config = match &self.client_certificate {
@@ -230,18 +227,9 @@ impl TlsConfig {
                 config.with_client_cert_resolver(client_certificate.clone())
             }
         };
-        let provider = Arc::clone(config.crypto_provider());
-        let listed = self.ca_certificates.clone();
-        if self.is_pinned {
-            let algorithms = provider.signature_verification_algorithms;
-            let verifier = PinnedCertificate { pinned: listed, algorithms };
-            config.dangerous().set_certificate_verifier(Arc::new(verifier));
-            return Arc::new(config);
-        }
-        // This fails only without any root, and then nothing is listed.
-        if let Ok(standard) = WebPkiServerVerifier::builder_with_provider(roots, provider).build() {
-            let verifier = ListedCertificate { standard, listed };
-            config.dangerous().set_certificate_verifier(Arc::new(verifier));
+        config.resumption = Resumption::store(self.sessions.clone());
+        if let Some(authorities) = self.authorities.clone() {
+            config.dangerous().set_certificate_verifier(authorities.verifier(roots));
         }
         Arc::new(config)
     }
@@ -259,71 +247,6 @@ pub(crate) fn without_roots() -> ClientConfig {
     let mut config = builder(RootCertStore::empty().into()).with_no_client_auth();
     config.resumption = Resumption::disabled();
     config
-}
-
-/// The current client certificate, which can be replaced at run time.
-#[derive(Debug)]
-struct ClientCertificate(Mutex<Arc<CertifiedKey>>);
-
-impl ResolvesClientCert for ClientCertificate {
-    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0.lock()))
-    }
-
-    fn has_certs(&self) -> bool {
-        true
-    }
-}
-
-fn file_error(path: &Path, problem: &str) -> Error {
-    Error::invalid(format!("{}: {problem}", path.display()))
-}
-
-/// Reads a PEM file. The parser accepts CRLF, but would skip a block behind a byte order mark.
-/// Concatenated files can have one in front of every block.
-fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
-    let bytes = std::fs::read(path)
-        .map_err(|error| file_error(path, "cannot read the file").because(error))?;
-    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
-}
-
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let certificates: Result<_, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
-    let certificates: Vec<_> = certificates
-        .map_err(|error| file_error(path, "cannot parse the certificates").because(error))?;
-    if certificates.is_empty() {
-        return Err(file_error(path, "the file contains no PEM certificate"));
-    }
-    Ok(certificates)
-}
-
-fn read_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let certificates = read_certificates(path)?;
-    for certificate in &certificates {
-        let added = RootCertStore::empty().add(certificate.clone());
-        added.map_err(|error| file_error(path, "invalid CA certificate").because(error))?;
-    }
-    Ok(certificates)
-}
-
-fn read_certified_key(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, Error> {
-    let chain = read_certificates(certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(&read_pem(key)?).map_err(|error| {
-        file_error(key, "the file contains no valid PEM private key").because(error)
-    })?;
-    let provider = rustls::crypto::ring::default_provider();
-    let unusable = |error: rustls::Error| {
-        let problem =
-            "the certificate does not match the private key, or the key type is unsupported";
-        file_error(certificate, problem).because(error)
-    };
-    let key = provider.key_provider.load_private_key(key).map_err(unusable)?;
-    // `CertifiedKey::from_der` would reject X.509 version 1, which many servers accept from clients.
-    let certified = public_key(&chain[0]).map_err(unusable)?;
-    if key.public_key().is_some_and(|own| own != certified) {
-        return Err(unusable(InconsistentKeys::KeyMismatch.into()));
-    }
-    Ok(Arc::new(CertifiedKey::new(chain, key)))
 }
 
 #[cfg(test)]
@@ -367,7 +290,10 @@ mod tests {
             key: &write("node.key", issued.signing_key.serialize_pem(), 1),
             authorities: &write("ca.pem", issued.cert.pem(), 2),
         });
-        assert_eq!(config.unwrap().ca_certificates, vec![issued.cert.der().clone(); 2]);
+        assert_eq!(
+            config.unwrap().authorities.unwrap().current().to_vec(),
+            vec![issued.cert.der().clone(); 2]
+        );
     }
 
     #[test]

@@ -19,6 +19,7 @@ use super::lease::{self, Lease, LeaseId};
 use super::watch::{WatchRequest, WatchStream};
 use super::watchdog::{Baseline, Watchdog};
 use super::{Header, kv};
+use crate::credentials::TokenFile;
 use crate::http::Config;
 use crate::{Error, TlsConfig};
 
@@ -66,6 +67,12 @@ impl Etcd {
         };
         let failover = Failover::new(nodes.into_iter().collect(), &config)?;
         Ok(Self { failover: Arc::new(failover), session: None })
+    }
+
+    /// Sends the current token of `file` with every request. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn set_token_file(&self, file: &Arc<TokenFile>) {
+        self.failover.clients().for_each(|client| client.set_token_file(file));
     }
 
     /// Authenticates as `user` if the cluster has authentication enabled.

@@ -141,6 +141,10 @@ impl Failover {
         Ok(Self { endpoints, current: AtomicUsize::new(0) })
     }
 
+    pub(super) fn clients(&self) -> impl Iterator<Item = &Client> {
+        self.endpoints.iter().map(|endpoint| &endpoint.client)
+    }
+
     pub(super) fn url(&self, endpoint: usize) -> &Url {
         &self.endpoints[endpoint].url
     }

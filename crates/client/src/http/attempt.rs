@@ -229,7 +229,9 @@ impl ActiveCall {
             span::store_baggage(&mut headers);
         }
         headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(shared.config.user_agent));
-        if let Some(authorization) = &shared.config.authorization {
+        if let Some(file) = shared.token_file.get() {
+            headers.entry(AUTHORIZATION).or_insert_with(|| file.current());
+        } else if let Some(authorization) = &shared.config.authorization {
             headers.entry(AUTHORIZATION).or_insert_with(|| authorization.clone());
         }
         Ok(headers)

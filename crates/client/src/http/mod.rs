@@ -25,7 +25,7 @@ mod span;
 mod span_policy;
 mod sse;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use resilience::SystemClock;
 use resilience::balance::{self, EndpointSet};
@@ -38,6 +38,7 @@ use tower::ServiceBuilder;
 use url::Url;
 
 use crate::Error;
+use crate::credentials::TokenFile;
 use crate::transport::Transport;
 use attempt::AttemptService;
 pub use node_state::{NODE_STATE, is_from_running_node};
@@ -89,6 +90,8 @@ struct Shared {
     service: Limit<Retry<AttemptService>>,
     transport: Transport,
     config: Config,
+    /// Takes precedence over `config.authorization`.
+    token_file: OnceLock<Arc<TokenFile>>,
     error_format: ErrorFormat,
     endpoints: EndpointSet<Url, Peer>,
     source: watch::Receiver<Arc<Vec<Url>>>,
@@ -147,10 +150,25 @@ impl Client {
             .layer(RetryLayer::new(Retrier::new(config.retry, budget), config.timeout))
             .service(AttemptService);
         let last_failure = watch::Sender::default();
-        let shared =
-            Shared { service, transport, config, error_format, endpoints, source, last_failure };
+        let shared = Shared {
+            service,
+            transport,
+            config,
+            token_file: OnceLock::new(),
+            error_format,
+            endpoints,
+            source,
+            last_failure,
+        };
         let shared = Arc::new(shared);
         Ok(Self { shared, waits_for_rate_limit: false, detail: Detail::Full, directory: None })
+    }
+
+    /// Makes this client and its clones send the current token of `file`. Only the first call has an
+    /// effect. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn set_token_file(&self, file: &Arc<TokenFile>) {
+        let _ = self.shared.token_file.set(Arc::clone(file));
     }
 
     pub(crate) fn with_detail(self, detail: Detail) -> Self {

@@ -1,0 +1,65 @@
+//! Reads certificates and keys from PEM files.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use rustls::{InconsistentKeys, RootCertStore};
+
+use crate::Error;
+use crate::pinned_certificate::public_key;
+
+pub(super) fn file_error(path: &Path, problem: &str) -> Error {
+    Error::invalid(format!("{}: {problem}", path.display()))
+}
+
+/// Reads a PEM file. The parser accepts CRLF, but would skip a block behind a byte order mark.
+/// Concatenated files can have one in front of every block.
+fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
+    let bytes = std::fs::read(path)
+        .map_err(|error| file_error(path, "cannot read the file").because(error))?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
+}
+
+/// Reads the certificates of a PEM file, which must have at least one.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let certificates: Result<_, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
+    let certificates: Vec<_> = certificates
+        .map_err(|error| file_error(path, "cannot parse the certificates").because(error))?;
+    if certificates.is_empty() {
+        return Err(file_error(path, "the file contains no PEM certificate"));
+    }
+    Ok(certificates)
+}
+
+pub(super) fn read_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let certificates = read_certificates(path)?;
+    for certificate in &certificates {
+        let added = RootCertStore::empty().add(certificate.clone());
+        added.map_err(|error| file_error(path, "invalid CA certificate").because(error))?;
+    }
+    Ok(certificates)
+}
+
+/// Reads a certificate chain and its private key, which must match.
+pub fn read_certified_key(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, Error> {
+    let chain = read_certificates(certificate)?;
+    let key = PrivateKeyDer::from_pem_slice(&read_pem(key)?).map_err(|error| {
+        file_error(key, "the file contains no valid PEM private key").because(error)
+    })?;
+    let provider = rustls::crypto::ring::default_provider();
+    let unusable = |error: rustls::Error| {
+        let problem =
+            "the certificate does not match the private key, or the key type is unsupported";
+        file_error(certificate, problem).because(error)
+    };
+    let key = provider.key_provider.load_private_key(key).map_err(unusable)?;
+    // `CertifiedKey::from_der` would reject X.509 version 1, which many servers accept from clients.
+    let certified = public_key(&chain[0]).map_err(unusable)?;
+    if key.public_key().is_some_and(|own| own != certified) {
+        return Err(unusable(InconsistentKeys::KeyMismatch.into()));
+    }
+    Ok(Arc::new(CertifiedKey::new(chain, key)))
+}
