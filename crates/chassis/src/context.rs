@@ -207,7 +207,7 @@ impl<S: ServiceSettings> Context<S> {
     /// The `HOST:PORT` at which other machines reach the peer listener, even if it is on a wildcard.
     #[must_use]
     pub fn advertised_peer_address(&self) -> String {
-        self.config.base().advertised_authority(self.peer_listen)
+        self.config.base().advertised_peer_authority(self.peer_listen)
     }
 
     /// The default URL at which peers reach this node.

@@ -126,7 +126,8 @@ where
         crate::write_batching::pretend_busy();
     }
     let Options { clock, extensions, use_configured_addresses } = options;
-    let adapter = Adapter::new(config, extensions).map_err(StartError::new)?;
+    let adapter = Adapter::new(config, extensions).and_then(Adapter::with_secrets);
+    let adapter = adapter.map_err(StartError::new)?;
     adapter.validate().map_err(StartError::new)?;
     let mut info = ServiceInfo::of(&adapter)?;
     if !use_configured_addresses {
@@ -134,7 +135,7 @@ where
             endpoint.address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         }
     }
-    let sockets = Sockets::bind(&info.endpoints).await?;
+    let sockets = Sockets::bind(&info).await?;
     let config = Arc::new(adapter.config);
     let typed = Arc::clone(&config);
     let start = move |context: Context<ServiceInfo>| start(context.with_config(typed));

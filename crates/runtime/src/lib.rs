@@ -20,6 +20,7 @@
 //!
 //! [`net`] has the sockets, and [`simulation`] the interface through which a simulator replaces the machine.
 
+pub mod dual_stack;
 mod executor;
 pub mod net;
 mod owner;

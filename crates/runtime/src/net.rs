@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::simulation;
+use crate::{dual_stack, simulation};
 
 /// Returns the addresses of `host:port`.
 pub async fn lookup_host(authority: &str) -> io::Result<Vec<SocketAddr>> {
@@ -32,8 +32,13 @@ pub enum TcpListener {
 impl TcpListener {
     /// Listens on `address`.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
+        Self::bind_among(address, &[]).await
+    }
+
+    /// Listens on `address`, and leaves IPv4 to any of `others` that has the same port.
+    pub async fn bind_among(address: SocketAddr, others: &[SocketAddr]) -> io::Result<Self> {
         match simulation::host() {
-            None => tokio::net::TcpListener::bind(address).await.map(Self::System),
+            None => dual_stack::bind_tcp(address, others).await.map(Self::System),
             Some(host) => host.bind(address).map(Self::Simulated),
         }
     }

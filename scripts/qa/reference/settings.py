@@ -9,11 +9,12 @@ from qa import ROOT, SERVICES
 from qa.reference import markdown
 
 INTRODUCTION = """
-A service reads its settings from four sources. Each overrides the one before it.
+A service reads its settings from five sources. Each overrides the one before it.
 
 | Source | Example |
 | --- | --- |
 | Default | listed on this page, and in the commented files in [deploy/config](../../deploy/config) |
+| [Secrets directory](operations/secrets-directory.md) | `tokens.toml` in `secrets_dir` sets `auth.tokens_file` |
 | TOML file given with `--config` | `max_body_bytes = 1000` under `[limits]` |
 | Environment variable | `QUARTET_LIMITS__MAX_BODY_BYTES=1000` (two underscores stand for a dot) |
 | Flag | `--set limits.max_body_bytes=1000` |
@@ -44,10 +45,13 @@ def parse(service: str) -> list[Setting]:
     settings = []
     section = section_description = ""
     comment: list[str] = []
-    for line in path.read_text(encoding="utf-8").splitlines():
-        if line.startswith("#"):
-            comment.append(line[1:].strip())
+    for text in path.read_text(encoding="utf-8").splitlines():
+        if text == "#" or text.startswith("# "):
+            comment.append(text[1:].strip())
             continue
+        if text and not text.startswith("#"):
+            raise ValueError(f"{path}: comment out the default, as in `#{text}`")
+        line = text.removeprefix("#")
         if line and not comment:
             raise ValueError(f"{path}: `{line}` needs a comment directly above it")
         if line.startswith("["):

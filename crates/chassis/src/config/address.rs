@@ -41,7 +41,7 @@ fn resolve_host(host: &str) -> Result<IpAddr, String> {
         return Ok(Ipv4Addr::UNSPECIFIED.into());
     }
     // RFC 6761 section 6.3: always loopback, also in an image without /etc/hosts.
-    if host.eq_ignore_ascii_case("localhost") {
+    if host.trim_end_matches('.').eq_ignore_ascii_case("localhost") {
         return Ok(Ipv4Addr::LOCALHOST.into());
     }
     let addresses = (host, 0).to_socket_addrs();

@@ -155,7 +155,10 @@ impl BaseSettings {
     /// `bound`. `peer_url` is this node's entry in a list of members.
     pub(crate) fn advertised(&self, bound: SocketAddr, peer_url: Option<&str>) -> (String, u16) {
         let (host, port) = self.client_address(bound, peer_url);
-        (host.0, port)
+        if parse(&self.advertise).is_ok_and(|(configured, _)| configured == host) {
+            return (host.0, port);
+        }
+        (self.verifiable_host(&host.0, bound.port()), port)
     }
 
     fn client_address(&self, bound: SocketAddr, peer_url: Option<&str>) -> (Host, u16) {
@@ -184,20 +187,34 @@ impl BaseSettings {
 
     pub(crate) fn client_url(&self, bound: SocketAddr, peer_url: Option<&str>) -> String {
         let scheme = if self.tls.is_on() { "https" } else { "http" };
-        let (host, port) = self.client_address(bound, peer_url);
-        format!("{scheme}://{}:{port}", host.in_url())
+        let (host, port) = self.advertised(bound, peer_url);
+        format!("{scheme}://{}:{port}", Host(host).in_url())
     }
 
     /// Returns the `HOST:PORT` at which others reach another listener of this node at `bound`.
     pub(crate) fn advertised_authority(&self, bound: SocketAddr) -> String {
+        let port = bound.port();
+        let host = Host(self.verifiable_host(&self.reachable_host(bound).0, port));
+        format!("{}:{port}", host.in_url())
+    }
+
+    /// Like [`Self::advertised_authority`], for the peer listener.
+    pub(crate) fn advertised_peer_authority(&self, bound: SocketAddr) -> String {
+        let port = bound.port();
+        let host = self.reachable_host(bound);
+        let host = self.required_peer_name(&host.0, port).unwrap_or_else(|| host.in_url());
+        format!("{host}:{port}")
+    }
+
+    fn reachable_host(&self, bound: SocketAddr) -> Host {
         if !bound.ip().is_unspecified() {
-            return bound.to_string();
+            return Host::of_ip(bound.ip());
         }
         let (mut host, _) = self.client_address(self.listen, None);
         if host.is_loopback() && self.advertise.is_empty() {
             host = Host::of_machine(bound.ip());
         }
-        format!("{}:{}", host.in_url(), bound.port())
+        host
     }
 
     /// Describes each correction of an advertised address, and each address that only this machine can

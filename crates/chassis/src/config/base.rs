@@ -31,6 +31,9 @@ pub struct BaseSettings {
     /// The addresses of a listener that serves only probes and metrics.
     #[serde(deserialize_with = "coerced")]
     pub(crate) metrics_listen: Vec<String>,
+    /// The `NAME:PORT` addresses of all listeners, before name resolution. It is not a setting.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) listen_names: Vec<String>,
     /// The `host:port` at which others reach `listen`. If empty, `listen` is used.
     pub advertise: String,
     /// The node's failure domain, such as a rack or a data centre; may be empty. Brokers spread
@@ -38,6 +41,9 @@ pub struct BaseSettings {
     pub zone: String,
     /// The directory for all durable state. Only one process may use it at a time.
     pub data_dir: PathBuf,
+    /// The directory whose files supply the defaults of the certificate, CA and token settings.
+    #[serde(default)]
+    pub(crate) secrets_dir: String,
     /// Allow listening beyond loopback without authentication.
     pub insecure: bool,
     /// The number of worker threads, or 0 for one per core.
@@ -349,9 +355,11 @@ impl BaseSettings {
             extra_listen: Vec::new(),
             extra_peer_listen: Vec::new(),
             metrics_listen: Vec::new(),
+            listen_names: Vec::new(),
             advertise: String::new(),
             zone: String::new(),
             data_dir: PathBuf::from("data").join(service),
+            secrets_dir: String::new(),
             insecure: false,
             threads: 0,
             force_new_cluster: false,
@@ -369,7 +377,11 @@ impl BaseSettings {
 
     pub(crate) fn peer_url(&self, bound: SocketAddr) -> String {
         let scheme = if self.peer_tls.is_on() { "https" } else { "http" };
-        format!("{scheme}://{bound}")
+        let port = bound.port();
+        match self.required_peer_name(&bound.ip().to_string(), port) {
+            Some(name) => format!("{scheme}://{name}:{port}"),
+            None => format!("{scheme}://{bound}"),
+        }
     }
 }
 

@@ -1,13 +1,16 @@
 //! Checks a default configuration file against the defaults in the code.
 
 use super::keys::Keys;
-use super::{Schema, file};
+use super::{Schema, file, secrets_dir};
 
 /// Returns an error that describes the first differing value or missing key.
 pub(crate) fn check_default_file<C: Schema>(toml: &str) -> Result<(), String> {
     let tree = C::default_tree();
     let keys = Keys::of(&tree);
-    let settings = file::parse(toml, "the file", &keys).map_err(|error| error.to_string())?;
+    let parse =
+        |text: &str| file::parse(text, "the file", &keys).map_err(|error| error.to_string());
+    let toml = if parse(toml)?.is_empty() { uncomment(toml) } else { toml.to_owned() };
+    let settings = parse(&toml)?;
     for setting in &settings {
         let default = setting.key.split('.').try_fold(&tree, |tree, name| tree.get(name));
         if default != Some(&setting.value) {
@@ -19,8 +22,21 @@ pub(crate) fn check_default_file<C: Schema>(toml: &str) -> Result<(), String> {
         }
     }
     let is_set = |key: &str| settings.iter().any(|setting| setting.key == key);
-    let missing = keys.leaves().find(|key| !is_set(key) && !is_commented(toml, key));
+    // The files of programs that were written against a release lack this key.
+    let mut required = keys.leaves().filter(|key| *key != secrets_dir::KEY);
+    let missing = required.find(|key| !is_set(key) && !is_commented(&toml, key));
     missing.map_or(Ok(()), |key| Err(format!("the file does not name `{key}`")))
+}
+
+/// Activates the lines `#key = value` and `#[table]`. A description has a space after its `#`.
+fn uncomment(toml: &str) -> String {
+    let mut text = String::new();
+    for line in toml.lines() {
+        let default = line.strip_prefix('#').filter(|rest| !rest.starts_with(' '));
+        text.push_str(default.unwrap_or(line));
+        text.push('\n');
+    }
+    text
 }
 
 /// Returns true if `key` appears commented out, as in `# advertise = "broker:7070"`, in any table.

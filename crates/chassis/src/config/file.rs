@@ -21,11 +21,21 @@ pub(super) fn read(path: &Path, keys: &Keys) -> Result<Vec<Setting>, ConfigError
 pub(super) fn parse(text: &str, name: &str, keys: &Keys) -> Result<Vec<Setting>, ConfigError> {
     let table = DeTable::parse(text).map_err(|error| ConfigError::Malformed {
         origin: origin(name, text, error.span().unwrap_or_default()),
-        message: error.message().to_owned(),
+        message: describe(&error, text),
     })?;
     let mut reader = Reader { text, name, keys, settings: Vec::new() };
     reader.table("", table.get_ref())?;
     Ok(reader.settings)
+}
+
+/// Adds the name of a duplicate key. Other errors quote nothing, because a value may be a secret.
+fn describe(error: &toml::de::Error, text: &str) -> String {
+    match (error.message(), error.span().and_then(|span| text.get(span))) {
+        ("duplicate key", Some(key)) => {
+            format!("duplicate key `{key}`; an earlier line defines it too, so merge the two")
+        }
+        (message, _) => message.to_owned(),
+    }
 }
 
 struct Reader<'a> {

@@ -1,6 +1,6 @@
 //! Settings that are valid but have no effect in a service or in its configuration.
 
-use super::{BaseSettings, Schema, Setting};
+use super::{BaseSettings, Schema, Setting, secrets_dir};
 
 /// A setting, or a table of settings, that has no effect. Startup and `check-config` warn about it
 /// if its value differs from the default.
@@ -56,5 +56,6 @@ pub(crate) fn setting_warnings<C: Schema>(config: &C, effective: &[Setting]) -> 
         let default = key.split('.').try_fold(&defaults, |tree, name| tree.get(name));
         (default != Some(value)).then(|| format!("{key} ({origin}): it has no effect {reason}"))
     };
-    effective.iter().filter_map(warning).collect()
+    let given = effective.iter().filter(|setting| setting.origin != secrets_dir::KEY);
+    given.filter_map(warning).collect()
 }

@@ -8,11 +8,11 @@ use serde::de::{Deserialize as _, DeserializeOwned, Deserializer, Error as _};
 
 use super::keys::{KeyLookup, Keys, Kind};
 use super::sources::{self, Override};
-use super::{ConfigError, Schema, Setting, address, check, entry, file};
+use super::{
+    ConfigError, DEFAULT_ORIGIN, Schema, Setting, address, check, entry, file, listen_names,
+    secrets_dir,
+};
 use crate::extract::readable;
-
-/// The origin of a setting that has its default value.
-const DEFAULT_ORIGIN: &str = "default";
 
 /// The sources of settings other than the defaults. Later fields take precedence.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +23,8 @@ pub(crate) struct Sources {
     pub(crate) flags: Vec<(&'static str, String, &'static str)>,
     /// `--set key=value`.
     pub(crate) assignments: Vec<String>,
+    /// The settings are for another machine, so `secrets_dir` need not exist.
+    pub(crate) is_for_other_host: bool,
 }
 
 /// Validated settings, with the origin of each value.
@@ -57,6 +59,7 @@ struct Layers {
     keys: Keys,
     settings: Vec<Setting>,
     default_count: usize,
+    node: secrets_dir::Node,
     /// Deserializes settings as the service's configuration type and returns the error, if any.
     rejection: fn(&[Setting]) -> Option<Rejected>,
 }
@@ -71,12 +74,16 @@ impl Layers {
         };
         let settings: Vec<_> = keys.leaves().filter_map(default).collect();
         let rejection = |settings: &[Setting]| C::decode(settings).err();
-        Self { default_count: settings.len(), keys, settings, rejection }
+        let node = secrets_dir::Node { has_peers: !C::PROXY, is_on_other_host: false };
+        Self { default_count: settings.len(), node, keys, settings, rejection }
     }
 
     fn add(&mut self, sources: &Sources) -> Result<(), ConfigError> {
+        self.node.is_on_other_host = sources.is_for_other_host;
         if let Some(path) = &sources.file {
-            self.settings.extend(file::read(path, &self.keys)?);
+            let mut settings = file::read(path, &self.keys)?;
+            secrets_dir::resolve_relative_to(path, &mut settings);
+            self.settings.extend(settings);
         }
         let mut overrides = sources::variables(&sources.variables, &self.keys);
         overrides
@@ -156,10 +163,13 @@ impl Layers {
     }
 
     fn finish<C: Schema>(mut self) -> Result<Loaded<C>, ConfigError> {
+        let secrets = secrets_dir::defaults(&effective(&self.settings), self.node)?;
+        self.settings.extend(secrets);
+        let names = listen_names::setting(&effective(&self.settings));
         self.resolve_addresses()?;
         let effective = effective(&self.settings);
-        let config =
-            C::decode(&effective).map_err(|error| self.locate_error(&effective, &error))?;
+        let all = [effective.as_slice(), names.as_slice()].concat();
+        let config = C::decode(&all).map_err(|error| self.locate_error(&effective, &error))?;
         check::check(&config).map_err(|message| ConfigError::Invalid { message })?;
         Ok(Loaded { config, effective })
     }
@@ -170,7 +180,7 @@ impl Layers {
             let Some(setting) = self.settings.iter_mut().rfind(|setting| setting.key == key) else {
                 continue;
             };
-            let resolved = address::resolve(setting.value.as_str().unwrap_or_default());
+            let resolved = address::resolve(setting.text());
             let resolved = resolved.map_err(|message| ConfigError::Rejected {
                 key: key.to_owned(),
                 origin: setting.origin.clone(),

@@ -1,4 +1,4 @@
-//! Configuration: defaults < TOML file < `QUARTET_*` variables < flags.
+//! Configuration: defaults < `secrets_dir` < TOML file < `QUARTET_*` variables < flags.
 //!
 //! A service's settings are one struct that flattens [`BaseSettings`] and has a default for every
 //! field, so an empty file is valid. The default value also defines the known keys, because
@@ -25,11 +25,13 @@ mod file;
 mod ineffective;
 mod info;
 mod keys;
+mod listen_names;
 mod listeners;
 mod load;
 mod named_listeners;
 mod proxy_protocol;
 mod schema;
+mod secrets_dir;
 mod show;
 mod sources;
 mod tls;
@@ -59,6 +61,7 @@ pub(crate) use listeners::{Endpoint, Purpose};
 pub(crate) use load::{Loaded, Sources, load, variable_warnings};
 pub use named_listeners::{NamedListeners, ProtocolListener};
 pub(crate) use schema::Schema;
+pub(crate) use secrets_dir::warnings as secrets_warnings;
 pub(crate) use show::show;
 pub use tls::{CertificateSettings, TlsPolicy};
 pub(crate) use tls::{PeerTlsSettings, TlsSettings};
@@ -66,6 +69,9 @@ pub(crate) use tls::{PeerTlsSettings, TlsSettings};
 use crate::auth::Rule;
 pub use crate::browser::settings::Browser;
 use crate::start_error::StartError;
+
+/// The origin of a setting that has its default value.
+const DEFAULT_ORIGIN: &str = "default";
 
 /// A module that has moved since a release, which has changed the target of its log lines.
 #[derive(Clone, Copy, Debug)]
@@ -175,6 +181,13 @@ pub(crate) struct Setting {
     pub(crate) key: String,
     pub(crate) value: serde_json::Value,
     pub(crate) origin: String,
+}
+
+impl Setting {
+    /// Returns the value if it is a string, and otherwise an empty string.
+    fn text(&self) -> &str {
+        self.value.as_str().unwrap_or_default()
+    }
 }
 
 /// Parses and validates settings from TOML text, for tests.

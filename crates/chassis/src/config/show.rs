@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use super::Setting;
+use super::{Setting, secrets_dir};
 
 /// The value of a key that contains one of these words is masked.
 const SECRET_WORDS: [&str; 4] = ["secret", "token", "password", "private_key"];
@@ -22,7 +22,8 @@ pub(crate) fn show(settings: &[Setting]) -> String {
 
 fn line(Setting { key, value, .. }: &Setting) -> String {
     // The path of a secret's file is not secret.
-    let is_secret = SECRET_WORDS.iter().any(|word| key.contains(word)) && !key.ends_with("_file");
+    let is_path = key.ends_with("_file") || key == secrets_dir::KEY;
+    let is_secret = SECRET_WORDS.iter().any(|word| key.contains(word)) && !is_path;
     match value {
         Value::Null => format!("# {key} is not set"),
         Value::String(text) if is_secret && !text.is_empty() => format!("{key} = \"***\""),

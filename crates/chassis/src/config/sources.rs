@@ -24,6 +24,7 @@ const NOT_SETTINGS: &[&str] = &[
     "QUARTET_SIM_SEEDS",
     "QUARTET_SIM_STATES",
     "QUARTET_TOKEN",
+    "QUARTET_TOKEN_FILE",
 ];
 
 /// A value given by a variable or a flag.

@@ -339,3 +339,43 @@ fn numbers_in_lists_of_addresses_and_names_are_read_as_text() {
 fn force_new_cluster_is_unknown_unless_service_supports_it() {
     file_fails("force_new_cluster = true", &["unknown setting `force_new_cluster`"]);
 }
+
+#[test]
+fn duplicate_key_error_names_key_and_line() {
+    file_fails("topic = 'a'\ntopic = 'b'", &["toml:2", "duplicate key `topic`"]);
+    file_fails("labels = {}\n\n[labels]", &["toml:3", "duplicate key `labels`"]);
+    file_fails("[retry]\n[retry]", &["toml:2", "duplicate key `retry`"]);
+}
+
+#[test]
+fn commented_default_with_wrong_value_is_rejected() {
+    let error = check_default_file::<Config>("# Retries.\n#[retry]\n#initial_ms = 1").unwrap_err();
+    assert!(error.contains("the default is 10"), "{error}");
+}
+
+#[test]
+fn listen_name_is_advertised_if_certificate_requires_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.pem");
+    let files = format!("certificate_file = '{}'\nkey_file = 'node.key'", path.display());
+    let listen = "listen = 'LocalHost.:1'\npeer_listen = 'localhost:2'";
+    let toml = format!("{listen}\n[tls]\n{files}\n[peer_tls]\n{files}\nca_file = 'ca.pem'");
+    for (names, host) in [
+        ("localhost", "localhost"),
+        ("127.0.0.1", "127.0.0.1"),
+        ("localhost,127.0.0.1", "127.0.0.1"),
+    ] {
+        let names: Vec<_> = names.split(',').map(str::to_owned).collect();
+        let certificate = rcgen::generate_simple_self_signed(names).unwrap().cert;
+        std::fs::write(&path, certificate.pem()).unwrap();
+        let mut base = parse::<Config>(&toml).unwrap().base;
+        assert_eq!(base.client_url(base.listen, None), format!("https://{host}:1"));
+        assert_eq!(base.peer_url(base.peer_listen), format!("https://{host}:2"));
+        assert_eq!(base.advertised_authority("127.0.0.1:3".parse().unwrap()), format!("{host}:3"));
+        assert_eq!(base.verifiable_host("127.0.0.2", 1), "127.0.0.2");
+        base.advertise = "127.0.0.1:1".to_owned();
+        assert_eq!(base.client_url(base.listen, None), "https://127.0.0.1:1");
+    }
+    let plain = parse::<Config>(listen).unwrap().base;
+    assert_eq!(plain.client_url(plain.listen, None), "http://127.0.0.1:1");
+}

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint, value_parser};
 use clap_complete::Shell;
@@ -28,7 +29,7 @@ pub(super) enum Task {
 }
 
 /// Flags that stand for a key: (key, flag, placeholder, help).
-const KEYS: [(&str, &str, &str, &str); 4] = [
+const KEYS: [(&str, &str, &str, &str); 5] = [
     (
         "listen",
         "listen",
@@ -37,6 +38,12 @@ const KEYS: [(&str, &str, &str, &str); 4] = [
     ),
     ("peer_listen", "peer-listen", "ADDR", "Address for traffic from other nodes of this service"),
     ("data_dir", "data-dir", "DIR", "Directory for all durable state"),
+    (
+        "secrets_dir",
+        "secrets-dir",
+        "DIR",
+        "Directory with the certificates and tokens of this host",
+    ),
     ("node", "node", "NAME", "Node name, unique among the nodes of this service"),
 ];
 
@@ -85,6 +92,7 @@ pub(super) fn parse(
         environment.iter().find(|(name, value)| name == "QUARTET_CONFIG" && !value.is_empty());
     let file = from_variable.map(|(_, path)| path.into());
     let mut sources = Sources { file, variables: environment.to_vec(), ..Sources::default() };
+    sources.is_for_other_host = task == Task::CheckConfig(Target::OtherHost);
     for matches in std::iter::once(&matches).chain(after) {
         add_flags(&mut sources, matches);
     }
@@ -156,7 +164,9 @@ fn setting_flags() -> Vec<Arg> {
         .action(ArgAction::SetTrue)
         .help("Allow listening on non-loopback addresses without authentication");
     let keys = KEYS.map(|(_, flag, placeholder, help)| {
-        Arg::new(flag).long(flag).value_name(placeholder).help(help)
+        let arg = Arg::new(flag).long(flag).value_name(placeholder).help(help);
+        // An unset shell variable must not turn security off.
+        if flag == "secrets-dir" { arg.value_parser(NonEmptyStringValueParser::new()) } else { arg }
     });
     [file].into_iter().chain(keys).chain([insecure, set]).collect()
 }
@@ -231,6 +241,12 @@ mod tests {
         let (task, sources) = read(&["healthcheck", "--listen", "127.0.0.1:1", "--insecure"]);
         assert_eq!((task, sources.flags.len()), (Task::Healthcheck(None), 2));
         assert_eq!(read(&[]).0, Task::Serve);
+    }
+
+    #[test]
+    fn empty_secrets_dir_flag_is_rejected() {
+        let arguments = ["quartet-broker", "--secrets-dir", ""].map(str::to_owned);
+        assert!(parse(&with_restore(), arguments.to_vec(), &[]).is_err());
     }
 
     #[test]

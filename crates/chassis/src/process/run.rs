@@ -129,6 +129,7 @@ where
     let launch = match ServiceInfo::of(&config) {
         Ok(info) => {
             let mut suspect_settings = info.base.address_warnings(&info.endpoints);
+            suspect_settings.extend(config::secrets_warnings(&effective));
             suspect_settings.extend(config.warnings());
             Launch { info, environment, warnings, suspect_settings }
         }
@@ -337,7 +338,7 @@ impl Process<'_> {
         let failed = |error| StartError::with_source("cannot install signal handlers", error);
         let mut signals = Signals::listen().map_err(failed)?;
         let hangups = Hangups::listen().map_err(failed)?;
-        let sockets = Sockets::bind(&info.endpoints).await?;
+        let sockets = Sockets::bind(&info).await?;
         let systemd = self.systemd;
         let trace_export = self.telemetry.export_health();
         let start = |context: Context<ServiceInfo>| async move {

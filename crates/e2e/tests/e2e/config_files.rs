@@ -31,7 +31,15 @@ fn settings(service: &str, file: Option<PathBuf>) -> Vec<(String, String)> {
 fn default_files_list_every_setting_with_its_default() {
     for service in ["coordinator", "broker", "replica", "gateway"] {
         let defaults = settings(service, None);
-        let file = settings(service, Some(deploy(&format!("config/{service}.toml"))));
+        let packaged = deploy(&format!("config/{service}.toml"));
+        let text = std::fs::read_to_string(&packaged).unwrap();
+        assert_eq!(settings(service, Some(packaged)), defaults, "{service}.toml sets a value");
+
+        let lines = text.lines().filter(|line| !line.starts_with("# "));
+        let lines: Vec<_> = lines.map(|line| line.trim_start_matches('#')).collect();
+        let uncommented = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&uncommented, lines.join("\n")).unwrap();
+        let file = settings(service, Some(uncommented.path().to_owned()));
         for ((default, _), (of_file, origin)) in defaults.iter().zip(&file) {
             assert_eq!(of_file, default, "{service}");
             // The file cannot express an empty table.
@@ -56,5 +64,32 @@ fn misspelled_key_error_suggests_correct_key() {
         let stderr = String::from_utf8_lossy(&checked.stderr).into_owned();
         assert!(!checked.status.success(), "{service}");
         assert!(stderr.contains("data_dir"), "{service}: {stderr}");
+    }
+}
+
+/// A new certificate, CA or token setting fails this test until it has a file or an exception.
+#[test]
+fn secrets_dir_supplies_every_certificate_and_token_setting() {
+    let directory = tempfile::tempdir().unwrap();
+    let suffixes = ["ca_file", "certificate_file", "key_file", "token_file", "tokens_file"];
+    for service in ["coordinator", "broker", "replica", "gateway"] {
+        let checked = Command::new(binary(&format!("quartet-{service}")))
+            .args(["check-config", "--other-host", "--config"])
+            .arg(deploy(&format!("config/{service}.toml")))
+            .args(["--set", "coordinator.endpoints=https://127.0.0.1:1", "--secrets-dir"])
+            .arg(directory.path().join("missing"))
+            .env_clear()
+            .output()
+            .unwrap();
+        let stderr = String::from_utf8_lossy(&checked.stderr);
+        assert!(checked.status.success() && !stderr.contains("no effect"), "{service}: {stderr}");
+        for line in String::from_utf8(checked.stdout).unwrap().lines() {
+            let key = line.split(' ').next().unwrap();
+            // `check_ca_file` is supplied only if the directory exists.
+            let is_exception = matches!(key, "tls.client_ca_file" | "check_ca_file")
+                || service == "gateway" && key.starts_with("peer_tls.");
+            let is_supplied = !is_exception && suffixes.iter().any(|suffix| key.ends_with(suffix));
+            assert_eq!(line.ends_with("# secrets_dir"), is_supplied, "{service}: {line}");
+        }
     }
 }

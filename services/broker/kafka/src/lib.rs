@@ -65,7 +65,10 @@ pub fn start(
     for listener in &listeners {
         let bound = context.listeners().addresses(listener.key);
         let address = config::advertised_address(listener, &bound, &context.config.base.advertise);
-        if let Some(address) = address.map_err(StartError::new)? {
+        if let Some(mut address) = address.map_err(StartError::new)? {
+            if listener.advertise.trim().is_empty() {
+                address.host = context.config.base.verifiable_host(&address.host, address.port);
+            }
             advertised.insert(listener.name.clone(), address);
         }
     }

@@ -50,7 +50,10 @@ pub fn start(
 ) -> Result<(), StartError> {
     let bound = context.listeners().addresses(config::LISTENER);
     let advertised = settings.advertised_address(&bound, &context.client_url());
-    let Some(address) = advertised.map_err(StartError::new)? else { return Ok(()) };
+    let Some(mut address) = advertised.map_err(StartError::new)? else { return Ok(()) };
+    if settings.advertise.trim().is_empty() {
+        address.host = context.config.base.verifiable_host(&address.host, address.port);
+    }
     broker.live_links.advertise(address.to_string());
 
     let server = Arc::new(Server::new(context, settings, broker, address));

@@ -118,6 +118,7 @@ impl Settings {
             advertised_address(&listener.table, &listener.advertise, socket, &node_address)?;
         let is_inferred = listener.advertise.trim().is_empty();
         let is_host_unknown = is_inferred && socket.ip().is_unspecified() && is_loopback(&host);
+        let host = if is_inferred { self.base.verifiable_host(&host, port) } else { host };
         Ok(Some(RedisAddress { host, port, is_host_unknown }))
     }
 

@@ -102,6 +102,19 @@ impl Extensions {
         serde_path_to_error::deserialize(&self.service).map_err(|error| error.to_string())
     }
 
+    /// Sets a dotted key that `secrets_dir` supplies and that a service's `Config` has no field for.
+    pub(super) fn set_path(&mut self, key: &str, path: &str) {
+        match key {
+            "coordinator.certificate_file" => self.coordinator.certificate_file = path.to_owned(),
+            "coordinator.key_file" => self.coordinator.key_file = path.to_owned(),
+            _ => {
+                let mut names = key.split('.');
+                let first = self.service.entry(names.next().unwrap_or(key)).or_insert(Value::Null);
+                *names.fold(first, |table, name| &mut table[name]) = path.into();
+            }
+        }
+    }
+
     /// Returns `defaults` with the keys that [`Self::with_service`] has set.
     pub(super) fn service_over<T: Serialize + DeserializeOwned>(
         &self,

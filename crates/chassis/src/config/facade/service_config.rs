@@ -12,7 +12,8 @@ use crate::auth::Rule;
 use crate::config::keys::{KeyLookup, Keys};
 use crate::config::schema::{Schema, supported_keys, tree};
 use crate::config::{
-    AuthSettings, BaseSettings, IneffectiveSetting, Listener, ServiceSettings, Setting, load,
+    AuthSettings, BaseSettings, DEFAULT_ORIGIN, IneffectiveSetting, Listener, ServiceSettings,
+    Setting, listen_names, load, secrets_dir,
 };
 use crate::start_error::StartError;
 
@@ -121,22 +122,69 @@ impl<C: ServiceConfig> Adapter<C> {
         let base = extensions.over(config.base().over(base));
         Ok(Self { config, extensions, base })
     }
+
+    /// Applies `secrets_dir` to values that no loader has produced. An empty field counts as unset.
+    pub(crate) fn with_secrets(self) -> Result<Self, String> {
+        if self.base.secrets_dir.is_empty() {
+            return Ok(self);
+        }
+        let mut fields = tree(&self.config);
+        let mut all = Self::default_tree();
+        for layer in [&tree(&self.extensions), &fields, &tree(&self.base)] {
+            json_patch::merge(&mut all, layer);
+        }
+        let node = secrets_dir::Node { has_peers: !C::PROXY, is_on_other_host: false };
+        let secrets =
+            secrets_dir::defaults(&leaves(&all), node).map_err(|error| error.to_string())?;
+        let mut extensions = self.extensions;
+        for secret in secrets {
+            match fields.pointer_mut(&pointer(&secret.key)) {
+                Some(field) => *field = secret.value,
+                None => extensions.set_path(&secret.key, secret.text()),
+            }
+        }
+        let config = load::read_tree(&fields).map_err(|error| error.to_string())?;
+        Self::new(config, extensions)
+    }
+}
+
+/// Returns the settings in `tree`, of which the empty strings count as defaults.
+fn leaves(tree: &Value) -> Vec<Setting> {
+    let mut settings = Vec::new();
+    for key in Keys::of(tree).leaves() {
+        let value = tree.pointer(&pointer(key)).cloned().unwrap_or_default();
+        let is_empty = value.as_str().is_some_and(str::is_empty);
+        let origin = if is_empty { DEFAULT_ORIGIN } else { "the extensions" };
+        settings.push(Setting { key: key.to_owned(), value, origin: origin.to_owned() });
+    }
+    settings
+}
+
+/// Converts a dotted key to a JSON pointer.
+fn pointer(key: &str) -> String {
+    format!("/{}", key.replace('.', "/"))
 }
 
 impl<C: ServiceConfig> Schema for Adapter<C> {
     fn default_tree() -> Value {
         let mut defaults = tree(&C::default());
         json_patch::merge(&mut defaults, &extension_defaults::<C>());
+        defaults[secrets_dir::KEY] = "".into();
         defaults
     }
 
     /// Deserializes each setting into the struct that declares its key.
     fn decode(settings: &[Setting]) -> Result<Self, Rejected> {
         let keys = Keys::of(&extension_defaults::<C>());
-        let is_extension =
-            |setting: &Setting| matches!(keys.find(&setting.key), KeyLookup::Leaf(_));
+        let is_extension = |setting: &Setting| {
+            matches!(keys.find(&setting.key), KeyLookup::Leaf(_))
+                || [secrets_dir::KEY, listen_names::KEY].contains(&setting.key.as_str())
+        };
+        // A service's own extensions may reject a key that they do not declare.
+        let is_used =
+            |setting: &&Setting| setting.key != secrets_dir::KEY || !setting.text().is_empty();
         let (extensions, fields): (Vec<_>, Vec<_>) =
-            settings.iter().cloned().partition(is_extension);
+            settings.iter().filter(is_used).cloned().partition(is_extension);
         Self::new(load::read(&fields)?, load::read(&extensions)?).map_err(Rejected::Message)
     }
 

@@ -162,12 +162,13 @@ fn every_protocol_listener_has_row() {
     for service in ["broker", "coordinator", "gateway", "replica"] {
         let mut section = None;
         for line in read(&format!("deploy/config/{service}.toml")).lines() {
+            let line = line.trim_start_matches('#');
             if line.starts_with('[') {
                 section = Some(line.trim_matches(['[', ']']).to_owned());
             } else if let Some(section) = &section
                 && let Some((key, _default)) = line.split_once(" = ")
                 && key.ends_with("listen")
-                && !key.starts_with('#')
+                && !key.starts_with(' ')
             {
                 configured.insert(format!("{section}.{key}"));
             }

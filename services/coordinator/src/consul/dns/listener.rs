@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chassis::wire::{self, CloseReason, Frame, Input, Protocol, Reply};
 use chassis::{Caller, Context, ServiceSettings, StartError};
-use runtime::Spawn as _;
+use runtime::{Spawn as _, dual_stack};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -34,8 +34,9 @@ pub(crate) struct DnsSockets {
 impl DnsSockets {
     pub(crate) async fn bind(settings: &ConsulSettings) -> Result<Self, StartError> {
         let mut sockets = Self { udp: Vec::new(), tcp: Vec::new() };
-        for address in settings.dns_addresses().map_err(StartError::new)? {
-            let (udp, tcp) = bind(address).await.map_err(|error| {
+        let addresses = settings.dns_addresses().map_err(StartError::new)?;
+        for &address in &addresses {
+            let (udp, tcp) = bind(address, &addresses).await.map_err(|error| {
                 let message = format!("cannot listen on {address}; choose another `{LISTENER}`");
                 StartError::with_source(message, error)
             })?;
@@ -70,11 +71,11 @@ impl DnsSockets {
 }
 
 /// Binds the same port for both protocols.
-async fn bind(address: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
+async fn bind(address: SocketAddr, others: &[SocketAddr]) -> io::Result<(UdpSocket, TcpListener)> {
     let mut attempts = if address.port() == 0 { BIND_ATTEMPTS } else { 1 };
     loop {
-        let tcp = TcpListener::bind(address).await?;
-        match UdpSocket::bind(tcp.local_addr()?).await {
+        let tcp = dual_stack::bind_tcp(address, others).await?;
+        match dual_stack::bind_udp(tcp.local_addr()?, others).await {
             Err(_) if attempts > 1 => attempts -= 1,
             udp => return Ok((udp?, tcp)),
         }
