@@ -41,6 +41,7 @@ use crate::commands::wait::WaitArgs;
 use crate::demo::DemoArgs;
 use crate::experiment::Experiment;
 use crate::http::CertificateArgs;
+use crate::init::InitArgs;
 use crate::output::Output;
 use crate::{help, url};
 
@@ -285,7 +286,14 @@ pub(crate) enum Command {
     ///
     /// Example: quartet api broker GET /v1/cluster/groups
     Api(ApiArgs),
-    /// Create and list access tokens.
+    /// Write the certificates, tokens and configuration files of a secure cluster.
+    ///
+    /// Writes one directory per host, and one for the administrator. A later run overwrites nothing.
+    /// It writes missing files and adds new hosts, or replaces credentials with --renew or --rotate.
+    ///
+    /// Example: quartet init --hosts a,b,c --out cluster
+    Init(InitArgs),
+    /// Create, list and remove access tokens.
     #[command(subcommand)]
     Token(TokenCommand),
     /// Print the Jaeger link of a trace, and its spans if Jaeger is reachable.

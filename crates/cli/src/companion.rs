@@ -42,6 +42,20 @@ impl SharedArgs {
         self.global.ca_file.as_deref()
     }
 
+    /// Returns the file of `--token-file`, unless a token overrides it. This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn token_file(&self) -> Option<&Path> {
+        self.certificate.effective_token_file(self.global.token.as_deref())
+    }
+
+    /// Returns true if `--token` has a value. This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_token(&self) -> bool {
+        self.global.token.as_deref().is_some_and(|token| !token.is_empty())
+    }
+
     /// Returns the distinct URLs of `--endpoint`, or else those of `QUARTET_ENDPOINT`.
     pub fn endpoints(&self) -> anyhow::Result<Vec<Url>> {
         let list = crate::args::endpoints_or_variable(self.global.endpoint.clone())?;
@@ -93,8 +107,10 @@ pub(crate) fn command(
         command.arg(format!("--endpoint={endpoint}"));
     }
     // Other users can read the arguments of a process, but not its environment.
-    if let Some(token) = &global.token {
-        command.env("QUARTET_TOKEN", token);
+    if let Some(file) = certificate.effective_token_file(global.token.as_deref()) {
+        command.env("QUARTET_TOKEN_FILE", file).env_remove("QUARTET_TOKEN");
+    } else if let Some(token) = &global.token {
+        command.env("QUARTET_TOKEN", token).env_remove("QUARTET_TOKEN_FILE");
     }
     for (variable, file) in [
         ("QUARTET_CA_FILE", &global.ca_file),

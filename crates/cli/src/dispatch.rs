@@ -17,9 +17,9 @@ use crate::commands::{
 };
 use crate::endpoints::Endpoints;
 use crate::experiment;
-use crate::http::Http;
+use crate::http::{Http, is_flag};
 use crate::output::{self, Output};
-use crate::{companion, demo};
+use crate::{companion, demo, init};
 
 /// Executes the parsed command line.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
@@ -77,6 +77,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Doctor => doctor::run(&session()?).await,
         Command::SafeToStop(args) => safe_to_stop::run(&session()?, args).await,
         Command::Upstreams => gateway::upstreams(&session()?).await,
+        Command::Init(args) => init::run(&args, port_offset, output),
         Command::Token(command) => token::run(command, output),
         Command::Trace(args) => trace::run(&session()?, &args).await,
         Command::Backup(_) => unreachable!("it has replaced this process"),
@@ -133,6 +134,7 @@ const fn is_local(command: &Command) -> bool {
             Command::Up(_)
                 | Command::Status(_)
                 | Command::Node(_)
+                | Command::Init(_)
                 | Command::Token(_)
                 | Command::Bench(_)
         )
@@ -201,10 +203,9 @@ fn split(list: Option<&str>) -> Vec<String> {
 fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'static str> {
     let is_local = is_local(command);
     // An environment variable applies to all commands of a shell, so it causes no warning.
-    let is_flag = |value: Option<&OsStr>, variable| {
-        value.is_some() && value != std::env::var_os(variable).as_deref()
-    };
     let token = global.token.as_deref().map(OsStr::new);
+    let token_file = certificate.token_file.as_deref().map(Path::as_os_str);
+    let ignores_token_file = is_local || is_flag(token, "QUARTET_TOKEN");
     let ca_file = global.ca_file.as_deref().map(Path::as_os_str);
     let cert_file = certificate.cert_file.as_deref().map(Path::as_os_str);
     let key_file = certificate.key_file.as_deref().map(Path::as_os_str);
@@ -212,6 +213,7 @@ fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'stat
     let flags = [
         ("--endpoint", (is_local || is_wait) && global.endpoint.is_some()),
         ("--token", is_local && is_flag(token, "QUARTET_TOKEN")),
+        ("--token-file", ignores_token_file && is_flag(token_file, "QUARTET_TOKEN_FILE")),
         ("--ca-file", is_local && is_flag(ca_file, "QUARTET_CA_FILE")),
         ("--cert-file", is_local && is_flag(cert_file, "QUARTET_CERT_FILE")),
         ("--key-file", is_local && is_flag(key_file, "QUARTET_KEY_FILE")),

@@ -138,6 +138,20 @@ impl Endpoints {
         self.current.borrow().iter().map(|endpoint| endpoint.url.clone()).collect()
     }
 
+    /// Returns the base URLs of all endpoints that may offer `service`, whatever their health.
+    pub(crate) fn urls_of(&self, service: Service) -> Vec<String> {
+        self.current.borrow().iter().filter_map(|endpoint| endpoint.base_url(service)).collect()
+    }
+
+    /// Returns the services as which at least one endpoint is identified.
+    pub(crate) fn identified_services(&self) -> Vec<Service> {
+        let endpoints = self.current.borrow();
+        let mut services = Service::ALL.to_vec();
+        services
+            .retain(|&service| endpoints.iter().any(|endpoint| endpoint.service == Some(service)));
+        services
+    }
+
     /// Returns the best base URL for `service`, or `None` without endpoints.
     pub(crate) fn base_url(&self, service: Service) -> Option<String> {
         select(&self.current.borrow(), service).into_iter().next()

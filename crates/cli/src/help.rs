@@ -37,6 +37,7 @@ const GROUPS: [Group; 7] = [
     Group {
         heading: "Administration commands",
         commands: &[
+            "init",
             "broker",
             "replica",
             "coordinator",

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
+use std::ffi::OsStr;
 use std::fmt::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -73,10 +74,15 @@ pub(crate) fn json_value<T>(response: &typed::Response<T>) -> anyhow::Result<Val
     }
 }
 
-/// The client certificate, for services that require one.
+/// The files with the credentials of the client.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct CertificateArgs {
+    /// File with the bearer token. A flag overrides a variable, and otherwise --token or
+    /// QUARTET_TOKEN overrides this file.
+    #[arg(long, global = true, env = "QUARTET_TOKEN_FILE", value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+
     /// PEM file with a client certificate, for a service that requires one.
     #[arg(long, global = true, env = "QUARTET_CERT_FILE", value_name = "FILE")]
     pub(crate) cert_file: Option<PathBuf>,
@@ -84,6 +90,34 @@ pub(crate) struct CertificateArgs {
     /// PEM file with the private key of --cert-file.
     #[arg(long, global = true, env = "QUARTET_KEY_FILE", value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
+}
+
+impl CertificateArgs {
+    /// Returns the token file, unless `token` takes precedence.
+    pub(crate) fn effective_token_file(&self, token: Option<&str>) -> Option<&std::path::Path> {
+        let file = self.token_file.as_deref()?;
+        if is_flag(token.map(OsStr::new), "QUARTET_TOKEN") {
+            return None;
+        }
+        let is_file_flag = is_flag(Some(file.as_os_str()), "QUARTET_TOKEN_FILE");
+        (is_file_flag || token.is_none_or(str::is_empty)).then_some(file)
+    }
+}
+
+/// Returns true if an option has a value that does not come from its environment variable.
+pub(crate) fn is_flag(value: Option<&OsStr>, variable: &str) -> bool {
+    value.is_some() && value != std::env::var_os(variable).as_deref()
+}
+
+fn read_token(path: &std::path::Path) -> anyhow::Result<String> {
+    let text = crate::atomic_file::read(path).context("cannot load --token-file")?;
+    let token = text.trim();
+    anyhow::ensure!(
+        !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()),
+        "--token-file {} must contain one token and nothing else",
+        path.display()
+    );
+    Ok(token.to_owned())
 }
 
 impl Http {
@@ -104,7 +138,8 @@ impl Http {
                 .context("cannot load --cert-file and --key-file")?,
             _ => anyhow::bail!("--cert-file and --key-file must be given together"),
         });
-        let Some(token) = token.filter(|token| !token.is_empty()) else {
+        let from_file = certificate.effective_token_file(token).map(read_token).transpose()?;
+        let Some(token) = from_file.as_deref().or(token).filter(|token| !token.is_empty()) else {
             return Ok(Self { trust, ..Self::default() });
         };
         let value = HeaderValue::try_from(format!("Bearer {token}"));

@@ -17,11 +17,14 @@
 //! - `help`: the groups of commands in `quartet --help`.
 //! - `commands`: the API commands, one module per noun, each with its flags.
 //! - `demo`, `experiment`: `quartet demo` and `quartet experiment`.
+//! - `init`: the files of a secure cluster.
 //! - `endpoints`: identification of the user's endpoints, and failover between them.
 //! - [`cluster`]: the local cluster of `quartet up`, `down`, `status` and `node`.
 //! - `http`: HTTP clients and the formatting of their errors.
 //! - [`output`]: tables, JSON and diagnostics.
 //! - `terminal`: escaping of control characters.
+//! - `atomic_file`: replacement of files that services reload.
+//! - `token_text`: edits of a token file.
 //! - `token_secret`: generation and hashing of bearer tokens.
 //! - `url`: validation of names, keys and URLs.
 //! - `program`: lookup of the other Quartet executables.
@@ -37,6 +40,7 @@
 mod args;
 pub mod output;
 
+mod atomic_file;
 mod endpoints;
 mod exit;
 mod help;
@@ -44,6 +48,7 @@ mod http;
 mod program;
 mod terminal;
 mod token_secret;
+mod token_text;
 mod url;
 
 pub mod cluster;
@@ -53,6 +58,7 @@ pub mod companion;
 mod demo;
 mod dispatch;
 mod experiment;
+mod init;
 
 use std::process::ExitCode;
 

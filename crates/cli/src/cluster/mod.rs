@@ -77,7 +77,7 @@ impl Service {
     }
 
     /// Returns the client port of each node. The peer port is the next higher one.
-    const fn ports(self) -> [u16; Node::MAX_PER_SERVICE as usize] {
+    pub(crate) const fn ports(self) -> [u16; Node::MAX_PER_SERVICE as usize] {
         match self {
             Self::Coordinator => [2379, 22379, 32379],
             Self::Broker => [7070, 17070, 27070],

@@ -17,17 +17,23 @@ use crate::http::HttpError;
 use crate::output::{Output, Table, count, note, say};
 
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
-    let survey = if session.endpoints.may_serve(Service::Gateway) {
-        Box::pin(survey_cluster(session)).await?
+    let services = session.endpoints.identified_services();
+    let mut surveys = Vec::new();
+    if services.is_empty() || services.contains(&Service::Gateway) {
+        surveys.push(Box::pin(survey_cluster(session)).await?);
     } else {
-        Box::pin(survey_service(session)).await?
-    };
-    let findings = survey.findings();
+        for service in services {
+            surveys.push(Box::pin(survey_service(session, service)).await?);
+        }
+    }
+    let findings: Vec<Finding> = surveys.iter().flat_map(Survey::findings).collect();
     report(session.output, &findings)?;
     if session.output != Output::Json {
-        report_archives(survey.archives());
-        for note in survey.notes() {
-            say!("{note}");
+        for survey in &surveys {
+            report_archives(survey.archives());
+            for note in survey.notes() {
+                say!("{note}");
+            }
         }
     }
     match findings.iter().filter(|finding| finding.grave).count() {
@@ -56,19 +62,14 @@ async fn survey_cluster(session: &Session) -> anyhow::Result<Survey> {
     Ok(survey.with_routes(routes).with_export_tests(export_tests))
 }
 
-/// Surveys the endpoints, which must be nodes of one service.
-async fn survey_service(session: &Session) -> anyhow::Result<Survey> {
-    let mut services = Service::ALL.to_vec();
-    services.retain(|service| session.endpoints.may_serve(*service));
-    let [service] = services[..] else {
-        bail!("the endpoints are different services; pass a gateway, or the nodes of one service");
-    };
+/// Surveys the endpoints that are nodes of `service`, and those that did not identify themselves.
+async fn survey_service(session: &Session, service: Service) -> anyhow::Result<Survey> {
     let fetcher = session.http.fetcher();
     // Unlike a survey, this request reports a rejected token.
     let status_path = if service == Service::Replica { REPLICATION } else { "/v1/cluster" };
     let status =
         fetcher.json(&session.url(service, ""), status_path).await.map_err(HttpError::from)?;
-    let urls = with_other_members(&fetcher, session.endpoints.urls(), &status).await;
+    let urls = with_other_members(&fetcher, session.endpoints.urls_of(service), &status).await;
     let nodes = GatewayState::of_service(service.name(), &urls);
     let targets = Target::of_upstreams(&nodes.upstreams);
     let (survey, export_tests) = tokio::join!(

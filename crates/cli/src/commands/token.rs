@@ -1,4 +1,4 @@
-//! `quartet token`: creates and lists the entries of a token file.
+//! `quartet token`: creates, lists and removes the entries of a token file.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -6,21 +6,21 @@ use std::num::NonZeroU16;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use api::auth::latest::{Rate, RateLimit, TokenEntry, TokenFile, TokenRole};
 use clap::Subcommand;
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
-use crate::output::{Output, Table, note, say};
-use crate::token_secret;
+use crate::output::{Output, Table, count, note, say};
+use crate::{atomic_file, token_secret, token_text};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Create a token, print it once and append its hash and SCRAM keys to the token file.
     ///
     /// Existing entries are not changed. To rotate a token, create another one with the same name,
-    /// distribute it, then delete the old entry from the file.
+    /// distribute it, then run `quartet token rm NAME --keep-newest`.
     New {
         /// Name of the token's holder, shown in logs. It is also the user name for SCRAM.
         name: String,
@@ -39,6 +39,18 @@ pub(crate) enum TokenCommand {
         days: Option<u16>,
         #[command(flatten)]
         rate_limit: RateLimitArgs,
+        #[command(flatten)]
+        file: File,
+    },
+    /// Remove a token from the token file, which revokes it.
+    ///
+    /// Comments and rate limits are kept. Authentication stays on after the last token is removed.
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Name of the token.
+        name: String,
+        #[command(flatten)]
+        selection: Selection,
         #[command(flatten)]
         file: File,
     },
@@ -62,6 +74,94 @@ pub(crate) struct File {
     /// Token file, which the services read through the setting `auth.tokens_file`.
     #[arg(long = "file", default_value = "tokens.toml", value_name = "FILE")]
     path: PathBuf,
+    /// Use the token files of all hosts in this directory of `quartet init`.
+    #[arg(long, value_name = "DIR", conflicts_with = "path")]
+    dir: Option<PathBuf>,
+}
+
+impl File {
+    /// Returns at least one path. With `--dir`, all of them are valid token files.
+    fn paths(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let Some(dir) = &self.dir else { return Ok(vec![self.path.clone()]) };
+        let entries = dir.read_dir().with_context(|| format!("cannot read {}", dir.display()))?;
+        let mut paths = Vec::new();
+        for entry in entries {
+            let secrets = entry?.path().join("secrets");
+            if secrets.is_dir() {
+                let path = secrets.join("tokens.toml");
+                read(&path)?;
+                paths.push(path);
+            }
+        }
+        ensure!(
+            !paths.is_empty(),
+            "{} has no hosts; pass the --out of `quartet init`",
+            dir.display()
+        );
+        paths.sort();
+        Ok(paths)
+    }
+
+    /// Returns the first file, with the entries that only the others have.
+    fn merged(&self) -> anyhow::Result<TokenFile> {
+        let paths = self.paths()?;
+        let mut merged = read(&paths[0])?;
+        for path in &paths[1..] {
+            let mut entries = read(path)?.tokens;
+            entries.retain(|entry| merged.tokens.iter().all(|known| known.sha256 != entry.sha256));
+            merged.tokens.extend(entries);
+        }
+        Ok(merged)
+    }
+
+    fn note_distribution(&self) {
+        if let Some(dir) = &self.dir {
+            note!("{}", crate::init::copy_secrets(dir));
+        }
+    }
+
+    fn label(&self) -> String {
+        let pattern = self.dir.as_ref().map(|dir| dir.join("*/secrets/tokens.toml"));
+        pattern.as_ref().unwrap_or(&self.path).display().to_string()
+    }
+}
+
+#[derive(Debug, Default, clap::Args)]
+#[group(multiple = false)]
+pub(crate) struct Selection {
+    /// Among several tokens with the name, remove the one whose SHA-256 starts with these digits.
+    #[arg(long, value_name = "DIGITS", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    id: Option<String>,
+    /// Remove all tokens with the name, except the last one in the file.
+    #[arg(long)]
+    keep_newest: bool,
+    /// Remove all tokens with the name.
+    #[arg(long)]
+    all: bool,
+}
+
+impl Selection {
+    /// Returns the hashes of the tokens to remove.
+    fn hashes(&self, file: &TokenFile, name: &str) -> anyhow::Result<Vec<String>> {
+        let named = file.tokens.iter().filter(|entry| entry.name.trim() == name.trim());
+        let mut hashes: Vec<_> = named.map(|entry| entry.sha256.to_ascii_lowercase()).collect();
+        ensure!(!hashes.is_empty(), "no token has this name; see `quartet token list`");
+        let ids: Vec<_> = hashes.iter().map(|hash| format!("{hash:.12}")).collect();
+        let ids = ids.join(", ");
+        if let Some(id) = &self.id {
+            hashes.retain(|hash| hash.starts_with(&id.trim().to_ascii_lowercase()));
+            ensure!(hashes.len() == 1, "--id must match exactly one of {ids}");
+        } else if self.keep_newest {
+            let newest = hashes.pop();
+            hashes.retain(|hash| Some(hash) != newest.as_ref());
+        } else if hashes.len() > 1 && !self.all {
+            bail!(
+                "several tokens have this name; pass --keep-newest, --all, or --id with one of \
+                 {ids} (oldest first)"
+            );
+        }
+        Ok(hashes)
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -99,27 +199,33 @@ pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {
             let token = token_secret::generate();
             let mut entry = TokenEntry::default();
             entry.name = name;
-            entry.sha256 = token_secret::hash(&token);
             entry.roles = roles;
             entry.prefixes = prefixes;
             entry.expires = expires;
             entry.requests_per_second = rate_limit.requests_per_second;
             entry.bytes_per_second = rate_limit.bytes_per_second;
             entry.burst_seconds = rate_limit.burst_seconds;
-            add(&file.path, entry, &token)?;
+            for path in file.paths()? {
+                add(&path, entry.clone(), &token)?;
+            }
             say!("{token}");
-            let path = file.path.display();
+            let path = file.label();
             note!(
                 "added its hash to {path}; store the token now, because it cannot be shown again"
             );
+            file.note_distribution();
         }
         TokenCommand::AddScram { file } => {
             let mut input = String::new();
             std::io::stdin().read_line(&mut input).context("cannot read the token")?;
-            let name = add_scram_keys(&file.path, input.trim_start_matches('\u{feff}').trim())?;
-            note!("added the SCRAM keys of the user `{name}` to {}", file.path.display());
+            for path in file.paths()? {
+                let name = add_scram_keys(&path, input.trim_start_matches('\u{feff}').trim())?;
+                note!("added the SCRAM keys of the user `{name}` to {}", path.display());
+            }
         }
-        TokenCommand::List { file } => list(&read(&file.path)?, output)?,
+        TokenCommand::Rm { name, selection, file } => remove(&file, &name, &selection)
+            .with_context(|| format!("cannot remove `{name}` from {}", file.label()))?,
+        TokenCommand::List { file } => list(&file.merged()?, output)?,
     }
     Ok(())
 }
@@ -130,10 +236,22 @@ fn add(path: &Path, entry: TokenEntry, token: &str) -> anyhow::Result<()> {
         // Do not append to a file that the services would reject.
         read(path)?;
     }
-    let scram_lines = token_secret::scram_lines(&entry.name, token);
-    let mut addition = TokenFile::default();
-    addition.tokens.push(entry);
-    append(path, &(toml::to_string(&addition)? + &scram_lines))
+    append(path, &token_text::entry(entry, token)?)
+}
+
+fn remove(file: &File, name: &str, selection: &Selection) -> anyhow::Result<()> {
+    let hashes = selection.hashes(&file.merged()?, name)?;
+    for path in file.paths()? {
+        let _lock = atomic_file::lock(&path);
+        let text = token_text::remove(&atomic_file::read(&path)?, &hashes)?;
+        atomic_file::write(&path, &text, atomic_file::PRIVATE)?;
+    }
+    note!("removed {} named `{name}` from {}", count(hashes.len() as u64, "token"), file.label());
+    file.note_distribution();
+    if file.merged()?.tokens.is_empty() {
+        note!("warning: no token is left, and authentication stays on; run `quartet token new`");
+    }
+    Ok(())
 }
 
 /// Appends the SCRAM keys of a token that the file lists, and returns its name.
@@ -149,6 +267,7 @@ fn add_scram_keys(path: &Path, token: &str) -> anyhow::Result<String> {
 
 /// Appends text, so that everything else in the file stays as it is.
 fn append(path: &Path, text: &str) -> anyhow::Result<()> {
+    let _lock = atomic_file::lock(path);
     let mut open = OpenOptions::new();
     let file = open.create(true).append(true).mode(0o600).open(path);
     let mut file = file.with_context(|| format!("cannot write {}", path.display()))?;
@@ -160,8 +279,7 @@ fn append(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 fn read(path: &Path) -> anyhow::Result<TokenFile> {
-    let text = std::fs::read_to_string(path);
-    let text = text.with_context(|| format!("cannot read {}", path.display()))?;
+    let text = atomic_file::read(path)?;
     toml::from_str(&text).with_context(|| format!("{} is not a valid token file", path.display()))
 }
 
@@ -201,6 +319,23 @@ fn list(file: &TokenFile, output: Output) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shared_name_needs_selection() {
+        let entry =
+            |hash| format!("[[token]]\nname = 'app'\nsha256 = '{hash}'\nroles = ['read']\n");
+        let file: TokenFile = toml::from_str(&["a1", "a2", "b3"].map(entry).concat()).unwrap();
+        let select = |selection: Selection| selection.hashes(&file, "app");
+        let by_id =
+            |id: &str| select(Selection { id: Some(id.to_owned()), ..Selection::default() });
+        assert!(select(Selection::default()).unwrap_err().to_string().contains("a1, a2, b3"));
+        assert!(by_id("a").is_err());
+        assert_eq!(by_id("A2").unwrap(), ["a2"]);
+        let older = select(Selection { keep_newest: true, ..Selection::default() });
+        assert_eq!(older.unwrap(), ["a1", "a2"]);
+        assert_eq!(select(Selection { all: true, ..Selection::default() }).unwrap().len(), 3);
+        assert!(Selection::default().hashes(&file, "other").is_err());
+    }
 
     #[test]
     fn adding_token_preserves_existing_content() {

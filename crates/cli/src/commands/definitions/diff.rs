@@ -82,13 +82,19 @@ pub(super) fn flatten(settings: &Value) -> BTreeMap<String, &Value> {
     values
 }
 
-/// Returns true for a webhook secret, and for a header or a URL query that may be a credential.
+/// Returns true for a route's password hash. The gateway accepts its placeholder for the stored value.
+pub(super) fn is_password_hash(path: &str) -> bool {
+    path.starts_with("auth.basic.users.")
+}
+
+/// Returns true for a webhook secret or a hash, and for a header or a URL query that may be a credential.
 pub(super) fn is_secret(path: &str, value: &Value) -> bool {
     const MARKERS: [&str; 9] =
         ["auth", "bearer", "cookie", "credential", "key", "passw", "secret", "sig", "token"];
     let Some(text) = value.as_str() else { return false };
     let examined = match (path, path.split_once("headers.")) {
         ("push.secret", _) => return true,
+        _ if is_password_hash(path) => return text != HIDDEN,
         ("push.url" | "path", _) => text.split_once('?').unwrap_or_default().1.to_owned(),
         (_, Some((_, header))) => format!("{header} {text}"),
         _ => return false,

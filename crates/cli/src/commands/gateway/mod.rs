@@ -97,11 +97,8 @@ pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::R
             Listing::of(&list.routes)
                 .column("ROUTE", |route| &route.name)
                 .column("HOST", |route| or_dash(route.spec.matches.host.as_ref()))
-                .column("PREFIX", |route| or_dash(route.spec.matches.path_prefix.as_ref()))
-                .column("DESTINATION", |route| match &route.spec.service {
-                    Some(service) => service.to_string(),
-                    None => route.spec.endpoints.join(", "),
-                })
+                .column("PREFIX", |route| route::prefixes(&route.spec))
+.column("DESTINATION", |route| route::destination(&route.spec))
                 .print();
             warn_rejected(&list.refused);
             Ok(())

@@ -1,8 +1,9 @@
-//! `quartet route put`: the settings of a route as flags.
+//! `quartet route put`: the settings of a route as flags. Also the columns of `quartet route ls`.
 
 use std::path::PathBuf;
 
 use api::gateway::Name;
+use api::gateway::latest::RouteSpec;
 
 use crate::commands::Session;
 use crate::commands::settings::{Creation, Flags, Patch, Resource, except};
@@ -18,6 +19,9 @@ pub(crate) struct PutArgs {
     /// Match requests whose path starts with these whole segments.
     #[arg(long, value_name = "/PREFIX")]
     path_prefix: Option<String>,
+    /// Match only the paths that also match this regular expression.
+    #[arg(long, value_name = "REGEX")]
+    path_regex: Option<String>,
     /// Forward to this registered service, replacing the current destination.
     #[arg(long)]
     service: Option<Name>,
@@ -46,6 +50,7 @@ pub(crate) struct PutArgs {
 const FLAGS: Flags = &[
     ("host", "/match/host"),
     ("path-prefix", "/match/path_prefix"),
+    ("path-regex", "/match/path_regex"),
     ("service", "/service"),
     ("to", "/endpoints"),
     ("strip-prefix", "/strip_prefix"),
@@ -53,14 +58,43 @@ const FLAGS: Flags = &[
     ("retries", "/policy/retries"),
 ];
 
+pub(super) fn prefixes(spec: &RouteSpec) -> String {
+    let mut text = match &spec.matches.path_prefix {
+        Some(prefix) => prefix.clone(),
+        None if spec.path_prefixes.is_empty() => "-".to_owned(),
+        None => spec.path_prefixes.join(", "),
+    };
+    if let Some(regex) = &spec.path_regex {
+        text.extend([" ~ ", regex.as_str()]);
+    }
+    text
+}
+
+pub(super) fn destination(spec: &RouteSpec) -> String {
+    let mut targets = Vec::new();
+    if let Some(respond) = &spec.respond {
+        targets.push(format!("fixed response {}", respond.status.unwrap_or(200)));
+    }
+    if let Some(files) = &spec.files {
+        targets.push(format!("files in {}", files.root));
+    }
+    if let Some(service) = &spec.service {
+        targets.push(service.to_string());
+    }
+    targets.extend_from_slice(&spec.endpoints);
+    targets.join(", ")
+}
+
 pub(super) async fn put(session: &Session, args: PutArgs) -> anyhow::Result<()> {
     let mut patch = Patch::new(FLAGS);
     if args.service.is_some() || args.endpoint_urls.is_some() {
         // A route has exactly one kind of destination.
-        patch.clear(&["/service", "/endpoints", "/dns", "/redirect"]);
+        patch.clear(&["/service", "/endpoints", "/dns", "/redirect", "/respond"]);
     }
+if args.path_prefix.is_some() { patch.clear(&["/match/path_prefixes"]); }
     patch.set("host", args.host);
     patch.set("path-prefix", args.path_prefix);
+    patch.set("path-regex", args.path_regex);
     patch.set("service", args.service);
     patch.set("to", args.endpoint_urls);
     patch.set("strip-prefix", args.strip_prefix);

@@ -7,6 +7,7 @@ mod demo;
 mod described;
 mod endpoints;
 mod exchanges;
+mod init;
 mod literal;
 mod live;
 mod lock;
