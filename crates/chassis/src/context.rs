@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use client::TlsConfig;
+use client::credentials::{FileWatcher, TokenFile};
 use futures_util::future::BoxFuture;
 use mutex::Mutex;
 use telemetry::metrics::Registry;
@@ -34,6 +35,7 @@ use crate::options::{CheckCredentials, CredentialCheck};
 use crate::progress::Progress;
 use crate::rate_limit::RateLimits;
 use crate::raw_handler::{RawConnection, RawHandler, RawStream, StreamServer};
+use crate::server::registration::read_bearer;
 use crate::start_error::StartError;
 
 /// The settings and shared facilities that a service's start function receives.
@@ -114,6 +116,27 @@ impl<C> Context<C> {
     #[must_use]
     pub fn reload_requests(&self) -> watch::Receiver<()> {
         self.peers.facilities.reloads.subscribe()
+    }
+
+    /// The files that the node reloads when they change. This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn file_watcher(&self) -> &FileWatcher {
+        &self.peers.facilities.files
+    }
+
+    /// Like [`bearer`](crate::bearer), and reloads the file. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn token_file(
+        &self,
+        setting: &'static str,
+        path: &str,
+    ) -> Result<Option<Arc<TokenFile>>, StartError> {
+        let Some(initial) = crate::bearer(setting, path)? else { return Ok(None) };
+        let path = path.to_owned();
+        let token = TokenFile::new(initial, move || Ok(read_bearer(setting, &path)?));
+        self.file_watcher().watch(setting, &token);
+        Ok(Some(token))
     }
 
     pub(crate) fn request_reload(&self) {
@@ -421,6 +444,7 @@ pub(crate) struct Facilities {
     pub(crate) checked_prefixes: OnceLock<&'static [&'static str]>,
     pub(crate) credential_check: OnceLock<CredentialCheck>,
     pub(crate) drain: Arc<DrainPeriod>,
+    pub(crate) files: FileWatcher,
     pub(crate) reloads: watch::Sender<()>,
     pub(crate) authenticator: OnceLock<Arc<Authenticator>>,
 }

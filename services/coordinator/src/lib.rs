@@ -146,7 +146,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     cluster::copies::observe(&context, &jobs, &local.groups);
     jobs.spawn("repair", |_| local.groups.clone().repair());
     chassis::scrub::spawn(&context, &jobs, config.scrub, Arc::new(local.groups.clone()));
-    start_health_checks(&jobs, coordinator.clone(), config)?;
+    start_health_checks(&jobs, coordinator.clone(), config, context.file_watcher())?;
     member.hand_over_on_shutdown(&context);
 
     let removed = member.maintain(&context);
@@ -184,9 +184,11 @@ fn start_health_checks(
     jobs: &Jobs,
     coordinator: Coordinator,
     config: &Settings,
+    files: &client::credentials::FileWatcher,
 ) -> Result<(), StartError> {
     let max_checks = config.max_concurrent_checks;
     let trust = config.check_trust().map_err(StartError::new)?;
+    files.watch_tls("check_ca_file", &trust);
     jobs.spawn("health_checks", |job| health_checks::run(coordinator, max_checks, trust, job));
     Ok(())
 }

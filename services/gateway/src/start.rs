@@ -12,6 +12,7 @@ use arc_swap::ArcSwap;
 use chassis::config::Listener;
 use chassis::error_formats::Render;
 use chassis::{Context, Service, StartError};
+use client::TlsConfig;
 use client::etcd::{CLUSTER_PREFIX, Discovery, Etcd, Mirror};
 use client::webhook::{AddressPolicy, Caller};
 use futures_util::FutureExt as _;
@@ -23,7 +24,7 @@ use utoipa::OpenApi as _;
 use crate::access_log::AccessLog;
 use crate::availability::Availability;
 use crate::call::mirror::Mirrors;
-use crate::config::{Callbacks, Settings, trust};
+use crate::config::{Settings, trust};
 use crate::config_facade::Config;
 use crate::discovery::clusters::{ClusterFilter, Prober};
 use crate::discovery::datacenters::Datacenters;
@@ -52,6 +53,7 @@ use crate::upstream::address::{host_and_port, parse_url};
 use crate::upstream::exposure::Audience;
 use crate::upstream::health_check::{self, HealthCheck};
 use crate::upstream::pool::Tasks;
+use crate::upstream::pool::trust::RouteTrusts;
 use crate::upstream::static_endpoints::StaticEndpoints;
 use crate::upstream::{UpstreamSettings, Upstreams, node_monitor};
 
@@ -113,7 +115,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let sampling = availability.clone().run(gateway.clone(), clock.clone(), stop.clone());
     tasks.spawn_essential("sample_availability", sampling);
 
-    let trust = Arc::new(trust("pool.ca_file", &config.pool.ca_file)?);
+    let trust = Arc::new(watched_trust(&context, "pool.ca_file", &config.pool.ca_file)?);
     let data = ui::DataSources {
         gateway: gateway.for_audience(api_audience(&context)),
         routes: routes.clone(),
@@ -212,10 +214,10 @@ async fn maintain_upstreams(
 fn start_async_calls(rpc: &Rpc, context: &Context<Settings>) -> Result<AsyncCalls, StartError> {
     let config = &context.config;
     let vault = Vault {
-        service_token: chassis::bearer("service_token_file", &config.service_token_file)?,
+        service_token: context.token_file("service_token_file", &config.service_token_file)?,
         authenticates: !config.auth.tokens_file.is_empty(),
     };
-    let webhooks = webhook_client(&config.callbacks, context.listen)?;
+    let webhooks = webhook_client(context)?;
     let async_calls = AsyncCalls::new(rpc.clone(), webhooks, vault);
     let worker = Worker {
         async_calls: async_calls.clone(),
@@ -305,10 +307,10 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
     let features = config.features();
     let metrics = Metrics::new(&context.metrics);
     let settings = UpstreamSettings {
-        ca_file: config.pool.ca_file.clone(),
+        route_trusts: RouteTrusts::new(config.pool.ca_file.clone(), context.file_watcher().clone()),
         metrics: metrics.clone(),
         pool: config.pool.settings(),
-        trust: Arc::new(trust("pool.ca_file", &config.pool.ca_file)?),
+        trust: Arc::new(watched_trust(context, "pool.ca_file", &config.pool.ca_file)?),
         breaker: config.breaker.settings(),
         budget: config.retry_budget.settings(),
         max_in_flight: config.max_in_flight_per_service,
@@ -352,13 +354,25 @@ fn coordinator_ports(config: &Settings) -> Vec<u16> {
 
 /// Builds the callback client with SSRF protection. A gateway that listens only on loopback may
 /// also call loopback.
-fn webhook_client(callbacks: &Callbacks, listen: SocketAddr) -> Result<Caller, StartError> {
+fn webhook_client(context: &Context<Settings>) -> Result<Caller, StartError> {
+    let callbacks = &context.config.callbacks;
     let policy = match callbacks.allow_private {
         true => AddressPolicy::Everything,
-        false if listen.ip().is_loopback() => AddressPolicy::Loopback,
+        false if context.listen.ip().is_loopback() => AddressPolicy::Loopback,
         false => AddressPolicy::Public,
     };
-    Ok(Caller::new(policy, trust("callbacks.ca_file", &callbacks.ca_file)?))
+    Ok(Caller::new(policy, watched_trust(context, "callbacks.ca_file", &callbacks.ca_file)?))
+}
+
+/// Like [`trust`], and reloads the file when it changes.
+fn watched_trust(
+    context: &Context<Settings>,
+    key: &'static str,
+    file: &str,
+) -> Result<TlsConfig, StartError> {
+    let tls = trust(key, file)?;
+    context.file_watcher().watch_tls(key, &tls);
+    Ok(tls)
 }
 
 /// Loads the routes file, if one is configured, and starts watching it.

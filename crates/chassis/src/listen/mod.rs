@@ -26,6 +26,7 @@ mod server_certificates;
 mod socket;
 mod socket_options;
 mod tls;
+mod tls_checks;
 mod tls_stream;
 
 use std::convert::Infallible;
@@ -56,6 +57,7 @@ pub(crate) use proxy_protocol::ProxyProtocol;
 use routes::Routes;
 use socket_options::SocketOptions;
 pub(crate) use tls::ServerTls;
+pub(crate) use tls_checks::NodeIdentity;
 
 /// The routes of a listener: placeholders during startup, then those of the service.
 #[derive(Debug)]

@@ -6,8 +6,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use client::BoxError;
+use client::credentials::{
+    Defect, FileWatcher, LoadedCertificate, NodeCertificate, Reload, authority_defects,
+    check_replacement,
+};
 use mutex::Mutex;
 use runtime::net::TcpStream;
 use rustls::pki_types::pem::{self, PemObject as _};
@@ -19,6 +25,7 @@ use tokio_util::either::Either;
 
 use super::certificate::{self, RevokedSerials};
 use super::server_certificates::{ServerCertificate, ServerCertificates};
+use super::tls_checks::{Certificates, Expectations, NodeIdentity};
 use super::tls_stream::TlsStream;
 use crate::config::{PeerTlsSettings, TlsPolicy, TlsSettings};
 use crate::context::Members;
@@ -47,6 +54,8 @@ pub(crate) enum TlsError {
     InvalidCa { key: &'static str, path: String, source: VerifierBuilderError },
     #[error("{key}: `{path}` contains no valid certificate revocation list in PEM or DER")]
     InvalidCrl { key: &'static str, path: String },
+    #[error("{key}: cannot use `{path}`")]
+    Rejected { key: &'static str, path: String, source: Defect },
 }
 
 /// The reason for which a client gets no TLS connection.
@@ -88,7 +97,7 @@ struct Files {
     crl: Option<File>,
 }
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 struct Contents {
     identities: Vec<Identity<Vec<u8>>>,
     ca: Option<Vec<u8>>,
@@ -101,6 +110,7 @@ struct Loaded {
     /// Replaces `config` on a local address that an additional certificate names.
     by_local_address: BTreeMap<IpAddr, Arc<ServerConfig>>,
     revoked: RevokedSerials,
+    certificates: Certificates,
 }
 
 /// The reloadable TLS configuration of a listener.
@@ -109,6 +119,7 @@ pub(crate) struct ServerTls {
     policy: TlsPolicy,
     /// The hosts whose client certificates the peer listener accepts.
     members: Option<Members>,
+    node: Mutex<NodeIdentity>,
     current: Mutex<Version>,
 }
 
@@ -176,16 +187,69 @@ impl ServerTls {
         let contents = files.read()?;
         let loaded = files.load(&contents, &policy)?;
         let current = Mutex::new(Version { contents, loaded });
-        Ok(Arc::new(Self { files, policy, members, current }))
+        Ok(Arc::new(Self { files, policy, members, node: Mutex::default(), current }))
+    }
+
+    /// Makes `watcher` reload the files. A new certificate must still identify `node`.
+    pub(crate) fn watch(self: &Arc<Self>, watcher: &FileWatcher, node: NodeIdentity) {
+        *self.node.lock() = node;
+        watcher.watch(if self.members.is_some() { "peer_tls" } else { "tls" }, self);
     }
 
     /// Reloads the files and returns true if they have changed.
-    pub(crate) fn reload(&self) -> Result<bool, TlsError> {
-        let contents = self.files.read()?;
+    fn reload_files(&self, listeners: &[NodeCertificate]) -> Result<bool, TlsError> {
+        let mut contents = self.files.read()?;
+        let identities = self.current.lock().contents.identities.clone();
+        let file = &self.files.identities[0].certificate;
+        // The peer listener has the stricter checks, and reports why it rejects a shared file.
+        if let Some(peer) = listeners.iter().find(|peer| peer.file == Path::new(&file.path))
+            && !file
+                .certificates(&contents.identities[0].certificate)
+                .is_ok_and(|chain| chain == peer.chain)
+        {
+            contents.identities[0].clone_from(&identities[0]);
+        }
+        let replaced = self.replace(contents.clone());
+        if replaced.is_err() {
+            // A bad certificate must not delay a revocation or a new CA.
+            let _ = self.replace(Contents { identities, ..contents });
+        }
+        replaced
+    }
+
+    fn expectations(&self, current: &Certificates, renewed: &Certificates) -> Expectations {
+        let node = self.node.lock().clone();
+        match &self.members {
+            Some(members) => Expectations::of_peer(&node, members, current),
+            None => Expectations::of_server(&node, renewed),
+        }
+    }
+
+    fn check(&self, current: &Certificates, renewed: &Certificates) -> Result<(), TlsError> {
+        let expectations = self.expectations(current, renewed);
+        for (index, identity) in self.files.identities.iter().enumerate() {
+            let defects = |version: &Certificates| {
+                expectations.requirements(version, index).defects(&version.chains[index])
+            };
+            let changed = match &self.files.ca {
+                Some(ca) if current.chains[index] == renewed.chains[index] => ca,
+                _ => &identity.certificate,
+            };
+            check_replacement(&defects(current), defects(renewed))
+                .map_err(|defect| changed.rejected(defect))?;
+        }
+        let Some(ca) = &self.files.ca else { return Ok(()) };
+        let known = authority_defects(&current.authorities);
+        check_replacement(&known, authority_defects(&renewed.authorities))
+            .map_err(|defect| ca.rejected(defect))
+    }
+
+    fn replace(&self, contents: Contents) -> Result<bool, TlsError> {
         if self.current.lock().contents == contents {
             return Ok(false);
         }
         let loaded = self.files.load(&contents, &self.policy)?;
+        self.check(&self.loaded().certificates, &loaded.certificates)?;
         *self.current.lock() = Version { contents, loaded };
         Ok(true)
     }
@@ -256,6 +320,48 @@ impl ServerTls {
     }
 }
 
+impl Reload for ServerTls {
+    fn reload(&self, node: &[NodeCertificate]) -> Result<bool, BoxError> {
+        Ok(self.reload_files(node)?)
+    }
+
+    fn certificates(&self, _: &'static str, node: &[NodeCertificate]) -> Vec<LoadedCertificate> {
+        let loaded = self.loaded();
+        let Certificates { chains, authorities } = &loaded.certificates;
+        let mut all = Vec::new();
+        for (identity, chain) in self.files.identities.iter().zip(chains) {
+            all.extend(LoadedCertificate::of_chain(identity.certificate.key, chain));
+        }
+        if let Some(ca) = &self.files.ca {
+            all.extend(LoadedCertificate::of_authorities(ca.key, authorities, node));
+        }
+        all
+    }
+
+    fn defects(&self) -> Vec<Defect> {
+        let loaded = self.loaded();
+        let current = &loaded.certificates;
+        let expectations = self.expectations(current, current);
+        let mut defects = authority_defects(&current.authorities);
+        for (index, chain) in current.chains.iter().enumerate() {
+            defects.extend(expectations.requirements(current, index).defects(chain));
+        }
+        // Clients may use another name than the node's own.
+        defects.retain(|defect| !matches!(defect, Defect::WrongHost(_)));
+        defects
+    }
+
+    fn node_certificate(&self) -> Option<NodeCertificate> {
+        let ca_file = match &self.files.ca {
+            Some(ca) if self.members.is_some() => Some(PathBuf::from(&ca.path)),
+            _ => self.node.lock().ca_file.clone(),
+        };
+        let file = PathBuf::from(&self.files.identities.first()?.certificate.path);
+        let chain = self.loaded().certificates.chains.first()?.clone();
+        Some(NodeCertificate { file, ca_file, chain })
+    }
+}
+
 /// Returns the common name of the connection's verified client certificate.
 pub(super) fn common_name(transport: &Transport) -> Option<CommonName> {
     let Either::Right(stream) = transport else { return None };
@@ -274,6 +380,10 @@ impl File {
 
     fn unreadable(&self, source: io::Error) -> TlsError {
         TlsError::Unreadable { key: self.key, path: self.path.clone(), source }
+    }
+
+    fn rejected(&self, source: Defect) -> TlsError {
+        TlsError::Rejected { key: self.key, path: self.path.clone(), source }
     }
 
     fn read_binary(&self) -> Result<Vec<u8>, TlsError> {
@@ -326,6 +436,18 @@ impl Files {
         })
     }
 
+    fn certificates(&self, contents: &Contents) -> Result<Certificates, TlsError> {
+        let mut chains = Vec::new();
+        for (files, contents) in self.identities.iter().zip(&contents.identities) {
+            chains.push(files.certificate.certificates(&contents.certificate)?);
+        }
+        let authorities = match (&self.ca, &contents.ca) {
+            (Some(file), Some(contents)) => file.certificates(contents)?,
+            _ => Vec::new(),
+        };
+        Ok(Certificates { chains, authorities })
+    }
+
     fn load(&self, contents: &Contents, policy: &TlsPolicy) -> Result<Arc<Loaded>, TlsError> {
         let revoked = match (&self.crl, &contents.crl) {
             (Some(File { key, path }), Some(contents)) => RevokedSerials::parse(contents)
@@ -345,7 +467,8 @@ impl Files {
             for_address.cert_resolver = Arc::new(resolver);
             by_local_address.insert(address, Arc::new(for_address));
         }
-        Ok(Arc::new(Loaded { config, by_local_address, revoked }))
+        let certificates = self.certificates(contents)?;
+        Ok(Arc::new(Loaded { config, by_local_address, revoked, certificates }))
     }
 
     fn configure(
@@ -407,17 +530,17 @@ mod tests {
         };
         renew();
         let tls = ServerTls::open(&files).unwrap().expect("TLS is configured");
-        assert!(!tls.reload().unwrap());
+        assert!(!tls.reload_files(&[]).unwrap());
         let first = tls.loaded();
         renew();
-        assert!(tls.reload().unwrap());
+        assert!(tls.reload_files(&[]).unwrap());
         let second = tls.loaded();
         assert!(!Arc::ptr_eq(&first, &second));
         // During a rotation, the key may be written before its certificate.
         let certificate = std::fs::read(&files.certificate_file).unwrap();
         renew();
         std::fs::write(&files.certificate_file, certificate).unwrap();
-        assert!(matches!(tls.reload(), Err(TlsError::Unusable { .. })));
+        assert!(matches!(tls.reload_files(&[]), Err(TlsError::Unusable { .. })));
         assert!(Arc::ptr_eq(&tls.loaded(), &second));
     }
 }

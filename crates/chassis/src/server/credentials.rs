@@ -2,14 +2,16 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::TlsConfig;
+use runtime::Spawn as _;
 
-use super::{file_reload, registration};
+use super::registration;
 use crate::auth::Authenticator;
 use crate::config::ServiceInfo;
 use crate::context::Context;
-use crate::listen::ServerTls;
+use crate::listen::{NodeIdentity, ServerTls};
 use crate::rate_limit::Policy;
 use crate::start_error::StartError;
 
@@ -70,17 +72,8 @@ pub(super) fn server_tls(
 ) -> Result<Option<Arc<ServerTls>>, StartError> {
     let tls = ServerTls::open(&context.config.base.tls);
     let tls = tls.map_err(StartError::from_error)?;
-    if let Some(tls) = tls.clone() {
-        let trust = Arc::clone(&context.trust);
-        let config = Arc::clone(&context.config);
-        file_reload::spawn(context, "TLS certificate", move || {
-            let has_changed = tls.reload().map_err(StartError::from_error)?;
-            if has_changed {
-                let (certificate, key) = server_files(&config);
-                trust.reload_certificate(certificate, key).map_err(StartError::from_error)?;
-            }
-            Ok(has_changed)
-        });
+    if let Some(tls) = &tls {
+        tls.watch(context.file_watcher(), node_identity(context));
     }
     Ok(tls)
 }
@@ -92,30 +85,43 @@ pub(super) fn peer_tls(
     let members = context.members.clone();
     let tls = ServerTls::open_for_peers(&context.config.base.peer_tls, members);
     let tls = tls.map_err(StartError::from_error)?;
-    if let Some(tls) = tls.clone() {
-        let trust = Arc::clone(&context.peer_trust);
-        let config = Arc::clone(&context.config);
-        file_reload::spawn(context, "peer TLS certificate", move || {
-            let has_changed = tls.reload().map_err(StartError::from_error)?;
-            if has_changed {
-                let reloaded = trust.renew(config.base.peer_tls.files());
-                reloaded.map_err(StartError::from_error)?;
-            }
-            Ok(has_changed)
-        });
+    if let Some(tls) = &tls {
+        tls.watch(context.file_watcher(), node_identity(context));
     }
     Ok(tls)
 }
 
-/// Reloads the client certificate for the coordinator, if one is configured.
-pub(super) fn reload_coordinator_certificate(context: &Context<ServiceInfo>) {
-    let Some((certificate, key)) = context.config.base.coordinator.files() else { return };
-    let certificate = certificate.to_owned();
-    let key = key.to_owned();
-    let Some(trust) = context.coordinator_trust() else { return };
-    file_reload::spawn(context, "coordinator client certificate", move || {
-        trust.reload_certificate(&certificate, &key).map_err(StartError::from_error)
-    });
+fn node_identity(context: &Context<ServiceInfo>) -> NodeIdentity {
+    let base = &context.config.base;
+    // Otherwise the host is a guess that no client has been given.
+    let is_host_known = !base.advertise.is_empty()
+        || !base.coordinator.endpoints.is_empty()
+        || !context.listen.ip().is_unspecified();
+    let (host, _) = base.advertised(context.listen, None);
+    // Outside a secrets directory, the client listener may move to any CA, such as a public one.
+    let certificate = Path::new(&base.tls.certificate_file);
+    let ca_file = certificate.with_file_name("ca.pem");
+    let is_cluster_ca =
+        certificate.ends_with("node.pem") && ca_file == Path::new(&base.coordinator.ca_file);
+    NodeIdentity { host: is_host_known.then_some(host), ca_file: is_cluster_ca.then_some(ca_file) }
+}
+
+/// Watches the files of outgoing connections, and starts the task that reloads all files.
+pub(super) fn start_reloading(context: &Context<ServiceInfo>) {
+    let watcher = context.file_watcher();
+    watcher.watch_tls("peer_tls.ca_file", &context.trust);
+    // Only the nodes of a stateful service call each other.
+    if context.config.is_stateful {
+        watcher.watch_client_certificate("tls.certificate_file", &context.trust);
+    }
+    watcher.watch_tls("peer_tls.ca_file", &context.peer_trust);
+    watcher.watch_client_certificate("peer_tls.certificate_file", &context.peer_trust);
+    if let Some(trust) = context.coordinator_trust() {
+        watcher.watch_tls("coordinator.ca_file", &trust);
+        watcher.watch_client_certificate("coordinator.certificate_file", &trust);
+    }
+    let reloading = watcher.clone().run(context.reload_requests());
+    context.tasks.spawn_until("file_reload", context.stop.clone(), reloading);
 }
 
 /// Loads the rate limits, if a file that can have them is configured.
@@ -124,13 +130,18 @@ pub(super) fn load_rate_limits(context: &Context<ServiceInfo>) -> Result<(), Sta
     if !config.auth.is_on() && config.base.limits.rates_file.is_empty() {
         return Ok(());
     }
+    let setting = if config.base.limits.rates_file.is_empty() {
+        "auth.tokens_file"
+    } else {
+        "limits.rates_file"
+    };
     let limits = context.rate_limits().clone();
     let load = move || {
         let policy = Policy::read(&config.auth.tokens_file, &config.base.limits.rates_file)?;
         Ok::<_, StartError>(limits.update(policy))
     };
     load()?;
-    file_reload::spawn(context, "rate limits", load);
+    context.file_watcher().watch_fn(setting, move || Ok(load()?));
     Ok(())
 }
 
@@ -143,8 +154,16 @@ pub(super) fn authenticator(
     let authenticator = authenticator.map_err(StartError::from_error)?;
     if let Some(authenticator) = authenticator.clone() {
         context.set_authenticator(Arc::clone(&authenticator));
-        file_reload::spawn(context, "tokens file", move || {
-            authenticator.reload().map_err(StartError::from_error)
+        let path = auth.tokens_file.clone();
+        let was_empty = AtomicBool::new(false);
+        context.file_watcher().watch_fn("auth.tokens_file", move || {
+            // An empty file revokes every token, but a copy in progress is briefly empty too.
+            let is_empty = std::fs::metadata(&path).is_ok_and(|file| file.len() == 0);
+            let is_confirmed = was_empty.swap(is_empty, Ordering::Relaxed);
+            if is_empty && !is_confirmed {
+                return Ok(false);
+            }
+            Ok(authenticator.reload()?)
         });
     }
     Ok(authenticator)

@@ -2,7 +2,6 @@
 
 mod apps;
 mod credentials;
-mod file_reload;
 mod node_tasks;
 pub(crate) mod registration;
 mod shutdown_hooks;
@@ -118,9 +117,10 @@ where
     let authenticator = credentials::authenticator(&context)?;
     credentials::load_rate_limits(&context)?;
     let builder = AppBuilder::new(&context, &shutdown, authenticator, layer.clone());
-    let tls = credentials::server_tls(&context)?;
+    // Other users of a file follow the decision of the listener that was loaded first.
     let peer_tls = credentials::peer_tls(&context)?;
-    credentials::reload_coordinator_certificate(&context);
+    let tls = credentials::server_tls(&context)?;
+    credentials::start_reloading(&context);
     let proxy_protocol =
         ProxyProtocol::new(&context.config.base, &context.metrics).map_err(StartError::new)?;
     let apps =
@@ -205,6 +205,7 @@ fn context(
         checked_prefixes: OnceLock::new(),
         credential_check: OnceLock::new(),
         drain: Arc::new(DrainPeriod { started: draining.clone(), ..DrainPeriod::default() }),
+        files: client::credentials::FileWatcher::new(&metrics),
         reloads: watch::Sender::default(),
         authenticator: OnceLock::new(),
     };

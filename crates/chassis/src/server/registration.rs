@@ -104,9 +104,24 @@ pub fn is_registration_rejected(health: &Health) -> bool {
 
 impl CoordinatorSettings {
     /// Creates a client that presents the node's `coordinator.certificate_file`, if that is set.
-    /// Returns `None` without endpoints.
+    /// It follows changes of its files. Returns `None` without endpoints.
     pub fn client<C>(&self, context: &Context<C>) -> Result<Option<Etcd>, StartError> {
-        connect(self, context.coordinator_trust())
+        if self.endpoints.is_empty() {
+            return Ok(None);
+        }
+        let tls = match context.coordinator_trust() {
+            Some(tls) => tls,
+            None => {
+                let tls = trust(self)?;
+                context.file_watcher().watch_tls("coordinator.ca_file", &tls);
+                Arc::new(tls)
+            }
+        };
+        let Some(etcd) = connect(self, Some(tls))? else { return Ok(None) };
+        if let Some(token) = context.token_file("coordinator.token_file", &self.token_file)? {
+            etcd.set_token_file(&token);
+        }
+        Ok(Some(etcd))
     }
 
     /// Checks the URLs and files that [`Self::client`] reads.
@@ -171,13 +186,17 @@ pub fn bearer(key: &str, file: &str) -> Result<Option<HeaderValue>, StartError> 
     if file.is_empty() {
         return Ok(None);
     }
+    read_bearer(key, file).map(Some)
+}
+
+pub(crate) fn read_bearer(key: &str, file: &str) -> Result<HeaderValue, StartError> {
     let text = read_text(file)
         .map_err(|error| StartError::with_source(format!("{key}: cannot read `{file}`"), error))?;
     let token = text.trim();
     match HeaderValue::try_from(format!("Bearer {token}")) {
         Ok(mut value) if !token.is_empty() => {
             value.set_sensitive(true);
-            Ok(Some(value))
+            Ok(value)
         }
         _ => {
             Err(StartError::new(format!("{key}: `{file}` must contain one token and nothing else")))

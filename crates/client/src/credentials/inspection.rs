@@ -32,7 +32,10 @@ impl CertificateInfo {
         let common_name = parsed.subject().iter_common_name().last();
         let common_name = common_name.and_then(|name| name.as_str().ok());
         let name = first_dns_name(&parsed).or(common_name).unwrap_or_default();
-        let printable = name.chars().filter(|character| !character.is_control());
+        // The name becomes a metric label.
+        let printable = name
+            .chars()
+            .filter(|character| !character.is_control() && !matches!(character, '"' | '\\'));
         Some(Self {
             not_after: parsed.validity().not_after.timestamp(),
             not_before: parsed.validity().not_before.timestamp(),

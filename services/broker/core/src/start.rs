@@ -47,7 +47,7 @@ impl ServiceSettings for Settings {
 
     fn check_files(&self) -> Result<(), StartError> {
         cluster::check_data_dir(self)?;
-        webhooks::caller(self).map(drop)
+        webhooks::caller(self, &client::credentials::FileWatcher::default()).map(drop)
     }
 }
 
@@ -61,7 +61,7 @@ pub struct Started {
 /// Opens the data directory and the peer listener, and starts the replicas that the catalog places here.
 pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, StartError>> {
     Box::pin(async move {
-        let webhook_caller = webhooks::caller(&context.config)?;
+        let webhook_caller = webhooks::caller(&context.config, context.file_watcher())?;
         // The peer listener opens early, because the catalog's members must talk to each other to start.
         let peer_ops = Arc::new(OnceLock::new());
         let serve_peers =
@@ -86,7 +86,7 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
 /// as they are.
 pub fn start_passive(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, StartError>> {
     Box::pin(async move {
-        let webhook_caller = webhooks::caller(&context.config)?;
+        let webhook_caller = webhooks::caller(&context.config, context.file_watcher())?;
         let member = Member::open(context, drop).await?;
         start_features(context, member, webhook_caller, Activity::Passive).await
     })

@@ -139,11 +139,8 @@ impl Dashboard {
             node: context.node.as_str().into(),
             clock: context.clock.clone(),
         };
-        let token = chassis::bearer("service_token_file", &config.service_token_file)?;
-        let monitor = Monitor {
-            fetcher: dashboard.fetcher.with_authorization(token),
-            dashboard: dashboard.clone(),
-        };
+        let token = context.token_file("service_token_file", &config.service_token_file)?;
+        let monitor = Monitor { token, dashboard: dashboard.clone() };
         context
             .tasks
             .spawn_essential("monitor_nodes", monitor.run(context.stop.clone()).untraced());

@@ -1,8 +1,10 @@
 //! The dashboard's background task. It maintains the roster and samples the request rate, so that
 //! the first page view after a failure is complete.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use client::credentials::TokenFile;
 use diagnosis::{Fetcher, Nodes, Target};
 use erased::join_all;
 use tokio_util::sync::CancellationToken;
@@ -19,11 +21,15 @@ const RECONCILE_TICKS: u64 = 5;
 pub(super) struct Monitor {
     pub(super) dashboard: Dashboard,
 
-    /// Sends the gateway's service token.
-    pub(super) fetcher: Fetcher,
+    /// The gateway's service token.
+    pub(super) token: Option<Arc<TokenFile>>,
 }
 
 impl Monitor {
+    fn fetcher(&self) -> Fetcher {
+        self.dashboard.fetcher.with_authorization(self.token.as_deref().map(TokenFile::current))
+    }
+
     pub(super) async fn run(self, stop: CancellationToken) {
         let roster = &self.dashboard.roster;
         let mut saved = roster.entries();
@@ -53,7 +59,7 @@ impl Monitor {
         for target in &targets {
             if target.service == "gateway" && target.name.as_deref() != Some(&**node) {
                 probes.push(async move {
-                    let responded = self.fetcher.responds(&target.url).await;
+                    let responded = self.fetcher().responds(&target.url).await;
                     roster.record_probe(target, responded, clock.unix_ms());
                 });
             }
@@ -62,7 +68,7 @@ impl Monitor {
         // Not at the first tick, when the other nodes may still be starting.
         if tick % RECONCILE_TICKS == 2 {
             let targets = self.unresolved(targets);
-            roster.reconcile(&Nodes::fetch(&self.fetcher, targets).await);
+            roster.reconcile(&Nodes::fetch(&self.fetcher(), targets).await);
         }
     }
 

@@ -46,7 +46,7 @@ use self::health_check::HealthCheck;
 use self::health_state::{HealthState, is_serving};
 use self::node_monitor::NodeHealth;
 use self::pool::dial::Dialer;
-use self::pool::trust::Trust;
+use self::pool::trust::{RouteTrusts, Trust};
 use self::pool::{Pool, PoolConfig, Tasks};
 use crate::metrics::{Metrics, RequestSeries, Truncations};
 use crate::operations::{OperationCatalog, ServiceOperations};
@@ -245,8 +245,7 @@ pub(crate) struct UpstreamSettings {
     pub pool: PoolConfig,
     /// The CAs that verify `https` endpoints.
     pub trust: Arc<TlsConfig>,
-    /// The file from which `trust` was loaded, if any.
-    pub ca_file: String,
+    pub route_trusts: Arc<RouteTrusts>,
     pub metrics: Metrics,
     pub breaker: breaker::Config,
     pub budget: resilience::budget::Config,
@@ -281,7 +280,7 @@ impl UpstreamSettings {
 
     fn pool(&self, key: &EndpointKey) -> Pool {
         let trust = match key.tls.clone() {
-            Some(tls) => Trust::of_route(tls, self.ca_file.clone()),
+            Some(tls) => self.route_trusts.get(tls),
             None => Trust::Shared(Arc::clone(&self.trust)),
         };
         let dialer = Dialer::new(key.address.clone(), key.protocol, trust);

@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use api::broker::PushTested;
 use chassis::StartError;
+use client::credentials::FileWatcher;
 use client::webhook::{AddressPolicy, Caller};
 use client::{TlsConfig, Url};
 use erased::{boxed, join_all};
@@ -122,7 +123,7 @@ impl Webhooks {
 }
 
 /// Builds the HTTP client for webhook requests. Fails if `broker.webhooks.ca_file` is unusable.
-pub(crate) fn caller(config: &Settings) -> Result<Caller, StartError> {
+pub(crate) fn caller(config: &Settings, files: &FileWatcher) -> Result<Caller, StartError> {
     let policy = match (config.broker.webhooks.allow_private, config.base.listen.ip()) {
         (true, _) => AddressPolicy::Everything,
         // Only local clients can configure a webhook, and they can reach local ports anyway.
@@ -135,6 +136,7 @@ pub(crate) fn caller(config: &Settings) -> Result<Caller, StartError> {
             StartError::with_source("cannot load broker.webhooks.ca_file", error)
         })?,
     };
+    files.watch_tls("broker.webhooks.ca_file", &tls);
     Ok(Caller::new(policy, tls))
 }
 

@@ -8,6 +8,7 @@ use api::headers::{CORRELATION_ID, DEDUP_ID};
 use api::problem::Code;
 use bytes::Bytes;
 use chassis::problem::Problem;
+use client::credentials::TokenFile;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use resilience::retry::Repeat;
@@ -38,7 +39,7 @@ const SERVICE: &str = "broker";
 pub(super) struct Broker {
     gateway: Gateway,
     /// The gateway's service token.
-    token: Option<HeaderValue>,
+    token: Option<Arc<TokenFile>>,
     /// The queues have been seen to exist.
     has_queues: Arc<AtomicBool>,
 }
@@ -64,7 +65,7 @@ pub(super) struct Attributes<'a> {
 struct QueueMissing;
 
 impl Broker {
-    pub(super) fn new(gateway: Gateway, token: Option<HeaderValue>) -> Self {
+    pub(super) fn new(gateway: Gateway, token: Option<Arc<TokenFile>>) -> Self {
         Self { gateway, token, has_queues: Arc::default() }
     }
 
@@ -207,7 +208,7 @@ impl Broker {
         *request.uri_mut() = path.parse().map_err(|error| Problem::internal(&error))?;
         *request.headers_mut() = headers;
         if let Some(token) = &self.token {
-            request.headers_mut().insert(AUTHORIZATION, token.clone());
+            request.headers_mut().insert(AUTHORIZATION, token.current());
         }
         let own = OutboundRequest::own(SERVICE, request);
         let outbound = OutboundRequest { repeat: Repeat::Safe, is_long_poll: true, ..own };

@@ -3,15 +3,21 @@
 //! A call runs with its caller's own `Authorization` header, so the service authorizes it exactly
 //! as it would the synchronous call. The gateway's service token only gives access to the queues.
 
+use std::sync::Arc;
+
 use api::auth::Role;
 use api::broker::PeekedMessage;
 use api::problem::Code;
 use chassis::auth::Principal;
 use chassis::problem::Problem;
+use client::credentials::TokenFile;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 
 use super::{OWNER, StoredCall, digest, seal};
+
+/// The associated data of [`StoredCall::key_check`].
+const KEY_CHECK: &[u8] = b"key check";
 
 /// The client that submits a call or requests its result.
 pub(crate) struct Requester {
@@ -56,7 +62,7 @@ impl Requester {
 #[derive(Clone)]
 pub(crate) struct Vault {
     /// Without a service token there is no secret, and calls carry no credentials.
-    pub(crate) service_token: Option<HeaderValue>,
+    pub(crate) service_token: Option<Arc<TokenFile>>,
     /// True if the gateway has a tokens file.
     pub(crate) authenticates: bool,
 }
@@ -72,7 +78,7 @@ impl Vault {
         requester: &Requester,
     ) -> Result<(), Problem> {
         let Some(owner) = &requester.owner else { return Ok(()) };
-        let Some(secret) = &self.service_token else {
+        let Some(secret) = self.service_token.as_deref().map(TokenFile::current) else {
             if requester.caller.is_known() {
                 return Ok(());
             }
@@ -85,11 +91,21 @@ impl Vault {
         let sealed = seal::seal(secret.as_bytes(), &binding(stored, owner), plaintext);
         let failed = || Problem::new(Code::Internal, "cannot encrypt the credentials of the call");
         stored.credentials = Some(sealed.ok_or_else(failed)?);
+        stored.key_check = seal::seal(secret.as_bytes(), KEY_CHECK, b"");
         if requester.caller.may_all(Role::Write).is_err() {
             // An older gateway would run the call with its service token. It finds no method instead.
             stored.method = Some(std::mem::take(&mut stored.call.method));
         }
         Ok(())
+    }
+
+    /// Returns true if the call was sealed with a service token that this gateway has not had.
+    pub(super) fn lacks_key(&self, stored: &StoredCall) -> bool {
+        let Some(token) = &self.service_token else { return false };
+        stored
+            .key_check
+            .as_ref()
+            .is_some_and(|check| open_with_any(token, KEY_CHECK, check).is_none())
     }
 
     /// Restores a stored call and returns the `Authorization` header to run it with.
@@ -107,11 +123,16 @@ impl Vault {
             _ => return Err(Unverified),
         };
         let binding = binding(stored, owner.unwrap_or_default());
-        let plaintext = seal::open(secret.as_bytes(), &binding, sealed).ok_or(Unverified)?;
+        let plaintext = open_with_any(secret, &binding, sealed).ok_or(Unverified)?;
         let mut value = HeaderValue::from_bytes(&plaintext).map_err(|_| Unverified)?;
         value.set_sensitive(true);
         Ok(Some(value).filter(|value| !value.is_empty()))
     }
+}
+
+/// Tries the current service token and then its predecessors.
+fn open_with_any(token: &TokenFile, binding: &[u8], sealed: &str) -> Option<Vec<u8>> {
+    token.history().iter().find_map(|secret| seal::open(secret.as_bytes(), binding, sealed))
 }
 
 /// The associated data of a call: everything that decides what runs and where the result goes.
@@ -127,4 +148,31 @@ fn binding(stored: &StoredCall, owner: &str) -> Vec<u8> {
         stored.secret.as_deref().unwrap_or_default(),
     ];
     digest(&parts).into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use client::credentials::Reload as _;
+
+    use super::*;
+
+    #[test]
+    fn calls_of_previous_and_next_service_token_open_after_reload() {
+        let [old, new, user] = ["old", "new", "user"].map(HeaderValue::from_static);
+        let stored_with = |secret: &HeaderValue| {
+            let json = r#"{"id":"1","key":"k","call":{"method":"echo"}}"#;
+            let mut stored: StoredCall = serde_json::from_str(json).unwrap();
+            stored.credentials = seal::seal(secret.as_bytes(), &binding(&stored, ""), b"user");
+            stored.key_check = seal::seal(secret.as_bytes(), KEY_CHECK, b"");
+            stored
+        };
+        let calls = [stored_with(&old), stored_with(&new)];
+        let token = TokenFile::new(old, move || Ok(new.clone()));
+        let vault = Vault { service_token: Some(Arc::clone(&token)), authenticates: true };
+        assert_eq!(calls.each_ref().map(|stored| vault.lacks_key(stored)), [false, true]);
+        assert!(token.reload(&[]).unwrap());
+        for mut stored in calls {
+            assert_eq!(vault.open(&mut stored, None).ok().flatten().as_ref(), Some(&user));
+        }
+    }
 }

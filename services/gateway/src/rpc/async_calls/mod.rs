@@ -82,6 +82,10 @@ struct StoredCall {
     /// The caller's sealed `Authorization` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     credentials: Option<String>,
+    /// An empty value that is sealed with the same service token. It distinguishes another token from
+    /// an altered call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key_check: Option<String>,
     /// Replaces `call.method` in a call that older gateways must not run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     method: Option<String>,
@@ -185,6 +189,7 @@ impl AsyncCalls {
             secret: client_secret.or_else(|| generated_secret.clone()),
             call,
             credentials: None,
+            key_check: None,
             method: None,
             is_public: self.rpc.gateway.audience == Audience::Public,
         };

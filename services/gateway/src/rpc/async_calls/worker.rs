@@ -43,6 +43,9 @@ const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 const UNVERIFIED_DELIVERIES: u32 = 30;
 /// Delay between those deliveries.
 const UNVERIFIED_DELAY_MS: u64 = 500;
+/// Deliveries before a call fails that was sealed with another service token. They last 10 minutes, in
+/// which a new token reaches every gateway.
+const OTHER_KEY_DELIVERIES: u32 = 1_200;
 const UNVERIFIED: &str = "the gateway cannot verify the caller of this call, because an older \
     gateway or one with another service token stored it; check whether it took effect, then submit \
     it with a new Idempotency-Key";
@@ -152,6 +155,11 @@ impl AsyncCalls {
         let attribute = |name: &str| delivery.attributes.get(name).map(String::as_str);
         let attributes =
             Attributes { fingerprint: attribute(FINGERPRINT), owner: attribute(OWNER) };
+        let max_deliveries = if self.vault.lacks_key(&stored) {
+            OTHER_KEY_DELIVERIES
+        } else {
+            UNVERIFIED_DELIVERIES
+        };
         let opened = self.vault.open(&mut stored, attributes.owner);
         let audience = if stored.is_public { Audience::Public } else { Audience::Trusted };
         let runner = self.for_audience(audience);
@@ -164,7 +172,7 @@ impl AsyncCalls {
                 let reply = self.with_deadline_extension(delivery, run).await;
                 self.store_result(&id, attributes, &reply).await?
             }
-            (None, Err(Unverified)) if delivery.delivery < UNVERIFIED_DELIVERIES => {
+            (None, Err(Unverified)) if delivery.delivery < max_deliveries => {
                 return self.broker.release(&delivery.ack_id, UNVERIFIED_DELAY_MS).await;
             }
             (None, Err(Unverified)) => {

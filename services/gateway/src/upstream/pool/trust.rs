@@ -3,11 +3,12 @@
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use api::gateway::latest::UpstreamTls;
 use chassis::problem::chain;
 use client::TlsConfig;
+use client::credentials::FileWatcher;
 use mutex::Mutex;
 
 /// The inode, size and modification time of a file, or `None` if it is missing.
@@ -15,21 +16,52 @@ type Version = Option<(u64, u64, i64, i64)>;
 
 pub(crate) enum Trust {
     Shared(Arc<TlsConfig>),
-    Route(RouteTrust),
+    Route(Arc<RouteTrust>),
 }
 
 pub(crate) struct RouteTrust {
     settings: Arc<UpstreamTls>,
     /// The gateway's `pool.ca_file`.
     default_ca_file: String,
+    files: FileWatcher,
     loaded: Mutex<Option<(Vec<Version>, Arc<TlsConfig>)>>,
 }
 
-impl Trust {
-    pub(crate) fn of_route(settings: Arc<UpstreamTls>, default_ca_file: String) -> Self {
-        Self::Route(RouteTrust { settings, default_ca_file, loaded: Mutex::default() })
+/// The TLS configurations of all routes. Endpoints with equal settings share one.
+pub(crate) struct RouteTrusts {
+    /// The gateway's `pool.ca_file`.
+    default_ca_file: String,
+    files: FileWatcher,
+    in_use: Mutex<Vec<Weak<RouteTrust>>>,
+}
+
+impl RouteTrusts {
+    pub(crate) fn new(default_ca_file: String, files: FileWatcher) -> Arc<Self> {
+        Arc::new(Self { default_ca_file, files, in_use: Mutex::default() })
     }
 
+    pub(crate) fn get(&self, settings: Arc<UpstreamTls>) -> Trust {
+        let mut in_use = self.in_use.lock();
+        in_use.retain(|route| route.strong_count() > 0);
+        if let Some(route) =
+            in_use.iter().filter_map(Weak::upgrade).find(|route| route.settings == settings)
+        {
+            return Trust::Route(route);
+        }
+        let route = Arc::new(RouteTrust {
+            settings,
+            default_ca_file: self.default_ca_file.clone(),
+            files: self.files.clone(),
+            loaded: Mutex::default(),
+        });
+        // An idle route has its expiry metrics too. The first connection reports an error.
+        let _ = route.current();
+        in_use.push(Arc::downgrade(&route));
+        Trust::Route(route)
+    }
+}
+
+impl Trust {
     /// Returns the configuration for a new connection.
     pub(super) fn current(&self) -> io::Result<Arc<TlsConfig>> {
         match self {
@@ -50,17 +82,18 @@ impl RouteTrust {
         let mut loaded = self.loaded.lock();
         let config = match loaded.clone() {
             Some((known, config)) if known == versions => return Ok(config),
-            previous => match (load(&self.settings, &self.default_ca_file), previous) {
-                (Ok(config), _) => Arc::new(config),
-                (Err(error), None) => return Err(error),
-                (Err(error), Some((_, config))) => {
-                    tracing::error!(
-                        error,
-                        "cannot reload a route's TLS files; keeping the previous ones"
-                    );
-                    config
-                }
-            },
+            Some((_, config)) => {
+                self.files.reload_tls(&config);
+                config
+            }
+            None => {
+                let config = load(&self.settings, &self.default_ca_file)?;
+                let has_own_ca = ca_file.is_some() || pinned_certificate_file.is_some();
+                let setting = if has_own_ca { "routes.tls.ca_file" } else { "pool.ca_file" };
+                self.files.watch_tls(setting, &config);
+                self.files.watch_client_certificate("routes.tls.certificate_file", &config);
+                Arc::new(config)
+            }
         };
         *loaded = Some((versions, Arc::clone(&config)));
         Ok(config)
