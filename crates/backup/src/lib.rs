@@ -17,6 +17,7 @@
 //! - `repository`: reading and checking single files.
 //! - `format`: the names, the container and the headers of files.
 //! - `storage`: a directory or an S3 bucket.
+//! - `credentials`: the token and the certificates, and their reload.
 //! - `clock`, `progress`, `service`: times, progress output and the names of the services.
 //!
 //! # Invariants
@@ -26,6 +27,7 @@
 //! - No step needs memory in proportion to the service's data, apart from the list of its chunks.
 
 mod clock;
+mod credentials;
 mod progress;
 mod service;
 
@@ -44,6 +46,7 @@ mod run;
 #[cfg(test)]
 mod tests;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -61,6 +64,10 @@ use crate::commands::{list, operations, prune, verify};
 struct Args {
     #[command(subcommand)]
     command: Command,
+
+    /// Directory whose ca.pem and archive.token are the defaults of --ca-file and --token-file.
+    #[arg(long, global = true, env = "QUARTET_SECRETS_DIR", value_name = "DIR")]
+    secrets_dir: Option<PathBuf>,
 
     #[command(flatten)]
     shared: SharedArgs,
@@ -108,9 +115,12 @@ enum Command {
 #[must_use]
 pub fn run() -> ExitCode {
     let line: Vec<_> = std::env::args_os().collect();
-    let Args { command, mut shared } = Args::parse_from(&line);
+    let Args { command, secrets_dir, mut shared } = Args::parse_from(&line);
     shared.join_endpoints(&line);
-    cli::block_on(Box::pin(async move {
+    let executing = Box::pin(async move {
+        if let Some(directory) = secrets_dir {
+            shared.use_secrets_dir(&directory)?;
+        }
         match command {
             Command::Run(args) => run::run(args, &shared).await,
             Command::List(args) => list::run(args, &shared).await,
@@ -121,5 +131,6 @@ pub fn run() -> ExitCode {
             Command::Prune(args) => prune::run(args, &shared).await,
             Command::Retire(args) => run::retire::run(args, &shared).await,
         }
-    }))
+    });
+    cli::block_on(Box::pin(credentials::reloading(executing)))
 }

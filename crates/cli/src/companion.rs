@@ -4,13 +4,16 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use anyhow::Context;
 use client::Url;
+use client::credentials::TokenFile;
+use http::HeaderValue;
 
 use crate::args::GlobalArgs;
 use crate::cluster::{Cluster, Node, Service};
-use crate::http::{CertificateArgs, Http};
+use crate::http::{CertificateArgs, Http, read_token};
 use crate::output::Output;
 use crate::program;
 
@@ -42,18 +45,42 @@ impl SharedArgs {
         self.global.ca_file.as_deref()
     }
 
-    /// Returns the file of `--token-file`, unless a token overrides it. This item is internal to Quartet.
+    /// Opens `--token-file`, unless a token overrides it. This item is internal to Quartet.
     #[doc(hidden)]
-    #[must_use]
-    pub fn token_file(&self) -> Option<&Path> {
-        self.certificate.effective_token_file(self.global.token.as_deref())
+    pub fn open_token_file(&self) -> anyhow::Result<Option<Arc<TokenFile>>> {
+        let path = self.certificate.effective_token_file(self.global.token.as_deref());
+        let Some(path) = path.map(Path::to_owned) else { return Ok(None) };
+        let read = move || {
+            let mut value = HeaderValue::try_from(format!("Bearer {}", read_token(&path)?))?;
+            value.set_sensitive(true);
+            anyhow::Ok(value)
+        };
+        Ok(Some(TokenFile::new(read()?, move || Ok(read()?))))
     }
 
-    /// Returns true if `--token` has a value. This item is internal to Quartet.
+    /// Takes the defaults of `--ca-file` and `--token-file` from an archiver's secrets directory. This
+    /// item is internal to Quartet.
     #[doc(hidden)]
-    #[must_use]
-    pub fn has_token(&self) -> bool {
-        self.global.token.as_deref().is_some_and(|token| !token.is_empty())
+    pub fn use_secrets_dir(&mut self, directory: &Path) -> anyhow::Result<()> {
+        // A file that is not accessible counts as present, so that reading it reports the reason.
+        let find = |name: &str| {
+            Some(directory.join(name)).filter(|path| path.try_exists().unwrap_or(true))
+        };
+        let ca_file = find("ca.pem");
+        let token_file = find("archive.token");
+        anyhow::ensure!(
+            ca_file.is_some() || token_file.is_some(),
+            "--secrets-dir {} has neither ca.pem nor archive.token",
+            directory.display()
+        );
+        if self.global.ca_file.is_none() {
+            self.global.ca_file = ca_file;
+        }
+        let has_token = self.global.token.as_deref().is_some_and(|token| !token.is_empty());
+        if !has_token && self.certificate.token_file.is_none() {
+            self.certificate.token_file = token_file;
+        }
+        Ok(())
     }
 
     /// Returns the distinct URLs of `--endpoint`, or else those of `QUARTET_ENDPOINT`.

@@ -109,7 +109,7 @@ pub(crate) fn is_flag(value: Option<&OsStr>, variable: &str) -> bool {
     value.is_some() && value != std::env::var_os(variable).as_deref()
 }
 
-fn read_token(path: &std::path::Path) -> anyhow::Result<String> {
+pub(crate) fn read_token(path: &std::path::Path) -> anyhow::Result<String> {
     let text = crate::atomic_file::read(path).context("cannot load --token-file")?;
     let token = text.trim();
     anyhow::ensure!(

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cli::companion::SharedArgs;
 use client::Url;
-use client::http::{Client, Config, Method};
+use client::http::{Client, Method};
 use erased::join_all;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
@@ -19,6 +19,7 @@ use tokio::sync::OnceCell;
 
 use super::source::{Body, ServiceError, Source};
 use super::standby_pins::StandbyPins;
+use crate::credentials::ClientFactory;
 use crate::service::Service;
 
 /// The time after which the archiver leaves a stalled node.
@@ -30,7 +31,7 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Endpoints {
     endpoints: Vec<Endpoint>,
     current: AtomicUsize,
-    config: Config,
+    clients: ClientFactory,
     /// The service that the user has named.
     service: Option<Service>,
     /// An endpoint has identified itself as a coordinator.
@@ -57,12 +58,12 @@ impl Endpoints {
             )?;
             urls = shared.local_urls(service.into())?;
         }
-        let config = shared.client_config()?;
+        let clients = ClientFactory::new(shared)?;
         let endpoints = urls.into_iter().map(|url| Endpoint { url, client: OnceCell::new() });
         Ok(Self {
             endpoints: endpoints.collect(),
             current: AtomicUsize::new(0),
-            config,
+            clients,
             service,
             is_coordinator: AtomicBool::new(false),
             standby_pins: Mutex::default(),
@@ -90,7 +91,7 @@ impl Endpoints {
     /// Identifies the program at `url`, and returns a client of the service behind it.
     async fn connect(&self, url: &Url) -> Result<Client, ServiceError> {
         let client_of = |url: Url| {
-            let client = Client::new(self.config.clone(), [url]);
+            let client = self.clients.client(url);
             client.map_err(|error| ServiceError::Rejected(error.detail.into()))
         };
         let direct = client_of(url.clone())?;
@@ -124,7 +125,7 @@ impl Endpoints {
     fn renew_standby_pins(&self, current: &Url, request: &Bytes) {
         let urls = self.endpoints.iter().map(|endpoint| &endpoint.url);
         let mut pins = self.standby_pins.lock();
-        pins.renew(&self.config, urls.filter(|url| *url != current), request);
+        pins.renew(&self.clients, urls.filter(|url| *url != current), request);
     }
 }
 
@@ -161,9 +162,9 @@ impl Source for Endpoints {
 fn failure(url: &Url, error: &client::Error) -> ServiceError {
     let text = format!("the request to {url} failed: {} ({})", error.detail, error.code);
     match error.status {
-        Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
-            ServiceError::Rejected(format!("{text}; check --token or QUARTET_TOKEN"))
-        }
+        Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => ServiceError::Rejected(format!(
+            "{text}; check --token or QUARTET_TOKEN, or the token file"
+        )),
         Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) => ServiceError::Rejected(
             format!("{text}; archiving needs a coordinator, broker or replica of 0.3.0 or later"),
         ),

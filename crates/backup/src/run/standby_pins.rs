@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Url;
-use client::http::{Client, Config, Method};
+use client::http::Method;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+
+use crate::credentials::ClientFactory;
 
 /// The interval between renewals, which is also their timeout.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -26,7 +28,7 @@ impl StandbyPins {
     #[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
     pub(super) fn renew<'a>(
         &mut self,
-        config: &Config,
+        clients: &ClientFactory,
         urls: impl Iterator<Item = &'a Url>,
         request: &Bytes,
     ) {
@@ -37,10 +39,10 @@ impl StandbyPins {
         self.requests = JoinSet::new();
         for url in urls {
             let url = url.clone();
-            let config = config.clone();
+            let clients = clients.clone();
             let request = request.clone();
             self.requests.spawn(async move {
-                if let Err(error) = send(config, url.clone(), request).await {
+                if let Err(error) = send(clients, url.clone(), request).await {
                     tracing::debug!(%url, %error, "cannot renew the log pin of a standby member");
                 }
             });
@@ -49,8 +51,8 @@ impl StandbyPins {
 }
 
 /// The member has moved its pin before it responds, so the body of the response is not read.
-async fn send(config: Config, url: Url, request: Bytes) -> Result<(), client::Error> {
-    let client = Client::new(config, [url])?;
+async fn send(clients: ClientFactory, url: Url, request: Bytes) -> Result<(), client::Error> {
+    let client = clients.client(url)?;
     let call = client.call(Method::POST, archive::CHANGES_ROUTE).body(archive::MEDIA_TYPE, request);
     call.accept(archive::MEDIA_TYPE).timeout(INTERVAL).stream().await.map(drop)
 }

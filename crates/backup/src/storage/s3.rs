@@ -46,6 +46,8 @@ impl S3 {
         let bundle = std::env::var_os("AWS_CA_BUNDLE").map(PathBuf::from);
         let trust = bundle.as_deref().or(ca_file).map(TlsConfig::with_file).transpose();
         let trust = trust.context("cannot load the CA certificates for S3")?.unwrap_or_default();
+        let setting = if bundle.is_some() { "AWS_CA_BUNDLE" } else { "--ca-file" };
+        crate::credentials::FILES.watch_tls(setting, &trust);
         let backoff = BackoffConfig { max_backoff: MAX_RETRY_DELAY, ..BackoffConfig::default() };
         let client = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
