@@ -68,6 +68,7 @@ mod recent;
 mod route_auth;
 mod routing;
 mod rpc;
+mod seal;
 mod spans;
 mod start;
 mod state_file;

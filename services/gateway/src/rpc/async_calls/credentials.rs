@@ -14,8 +14,10 @@ use client::credentials::TokenFile;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 
-use super::{OWNER, StoredCall, digest, seal};
+use super::{OWNER, StoredCall, digest};
+use crate::seal::Cipher;
 
+const CIPHER: Cipher = Cipher { context: b"quartet asynchronous call v1" };
 /// The associated data of [`StoredCall::key_check`].
 const KEY_CHECK: &[u8] = b"key check";
 
@@ -88,10 +90,10 @@ impl Vault {
             return Err(Problem::new(Code::InvalidRequest, detail));
         };
         let plaintext = requester.authorization.as_ref().map_or(&b""[..], HeaderValue::as_bytes);
-        let sealed = seal::seal(secret.as_bytes(), &binding(stored, owner), plaintext);
+        let sealed = CIPHER.seal(secret.as_bytes(), &binding(stored, owner), plaintext);
         let failed = || Problem::new(Code::Internal, "cannot encrypt the credentials of the call");
         stored.credentials = Some(sealed.ok_or_else(failed)?);
-        stored.key_check = seal::seal(secret.as_bytes(), KEY_CHECK, b"");
+        stored.key_check = CIPHER.seal(secret.as_bytes(), KEY_CHECK, b"");
         if requester.caller.may_all(Role::Write).is_err() {
             // An older gateway would run the call with its service token. It finds no method instead.
             stored.method = Some(std::mem::take(&mut stored.call.method));
@@ -132,7 +134,7 @@ impl Vault {
 
 /// Tries the current service token and then its predecessors.
 fn open_with_any(token: &TokenFile, binding: &[u8], sealed: &str) -> Option<Vec<u8>> {
-    token.history().iter().find_map(|secret| seal::open(secret.as_bytes(), binding, sealed))
+    token.history().iter().find_map(|secret| CIPHER.open(secret.as_bytes(), binding, sealed))
 }
 
 /// The associated data of a call: everything that decides what runs and where the result goes.
@@ -162,8 +164,8 @@ mod tests {
         let stored_with = |secret: &HeaderValue| {
             let json = r#"{"id":"1","key":"k","call":{"method":"echo"}}"#;
             let mut stored: StoredCall = serde_json::from_str(json).unwrap();
-            stored.credentials = seal::seal(secret.as_bytes(), &binding(&stored, ""), b"user");
-            stored.key_check = seal::seal(secret.as_bytes(), KEY_CHECK, b"");
+            stored.credentials = CIPHER.seal(secret.as_bytes(), &binding(&stored, ""), b"user");
+            stored.key_check = CIPHER.seal(secret.as_bytes(), KEY_CHECK, b"");
             stored
         };
         let calls = [stored_with(&old), stored_with(&new)];

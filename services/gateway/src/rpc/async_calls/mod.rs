@@ -17,7 +17,6 @@
 mod broker;
 mod callbacks;
 mod credentials;
-mod seal;
 mod worker;
 
 use std::sync::Arc;
