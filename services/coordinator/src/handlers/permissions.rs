@@ -15,6 +15,7 @@ const ROLES: [(Role, PermissionKind); 2] =
 /// A write there changes what otherwise needs `admin`: routes, methods, shared rate limits, the
 /// replica primary, or the nodes to which the gateway forwards its clients' tokens.
 const INTERNAL: &[(&str, &str)] = &[
+    ("quartet/acme/", "quartet/acme0"),
     ("quartet/clusters/", "quartet/clusters0"),
     ("quartet/methods/", "quartet/methods0"),
     ("quartet/replication/", "quartet/replication0"),
