@@ -1,0 +1,130 @@
+"""Pebble, its DNS server and HAProxy. Their ports are fixed, because the network namespace is private."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import socket
+import ssl
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+
+LOOPBACK = "127.0.0.1"
+ACME_PORT = 14000
+MANAGEMENT_PORT = 15000
+DNS_PORT = 8053
+DNS_MANAGEMENT_PORT = 8055
+CHALLENGE_PORT = 5002
+TIMEOUT_SECONDS = 90
+
+
+def wait_for(description: str, condition: Callable[[], object]) -> None:
+    """Polls until `condition` is true. A connection error counts as false."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    cause = None
+    while time.monotonic() < deadline:
+        try:
+            if condition():
+                return
+        except OSError as error:
+            cause = error
+        time.sleep(0.05)
+    raise AssertionError(f"timed out waiting until {description}") from cause
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((LOOPBACK, port)) == 0
+
+
+def request(port: int, path: str, body: object = None, token: str = "", tls: ssl.SSLContext | None = None) -> bytes:
+    """Sends a GET, or a POST if there is a body."""
+    connection = http.client.HTTPConnection(LOOPBACK, port, timeout=TIMEOUT_SECONDS)
+    if tls:
+        connection = http.client.HTTPSConnection(LOOPBACK, port, timeout=TIMEOUT_SECONDS, context=tls)
+    headers = {"authorization": f"Bearer {token}"} if token else {}
+    try:
+        if body is None:
+            connection.request("GET", path, headers=headers)
+        else:
+            connection.request("POST", path, json.dumps(body), headers | {"content-type": "application/json"})
+        response = connection.getresponse()
+        content = response.read()
+        assert response.status == 200, (path, response.status, content)
+        return content
+    finally:
+        connection.close()
+
+
+class Servers:
+    def __init__(self, directory: Path, cleanup: ExitStack) -> None:
+        interfaces = [name for _, name in socket.if_nameindex()]
+        assert interfaces == ["lo"], "the suite needs a private network namespace; use scripts/test-suite acme"
+        self.directory = directory
+        self.cleanup = cleanup
+        self.ca_file = directory / "pebble.pem"
+        self.trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        """Trusts the certificates that any run of Pebble has issued."""
+        command = (
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pebble -keyout pebble.key "
+            f"-out pebble.pem -addext subjectAltName=IP:{LOOPBACK} -addext basicConstraints=critical,CA:FALSE"
+        )
+        subprocess.run(command.split(), cwd=directory, check=True, capture_output=True)
+        disabled = ["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]
+        addresses = [f"-dns01={LOOPBACK}:{DNS_PORT}", f"-management={LOOPBACK}:{DNS_MANAGEMENT_PORT}"]
+        self.start(["pebble-challtestsrv", *disabled, *addresses], DNS_MANAGEMENT_PORT)
+
+    def start(self, command: list[str], port: int, **variables: str) -> subprocess.Popen[bytes]:
+        environment = {"PATH": f"{os.environ['PATH']}:/usr/sbin", **variables}
+        with (self.directory / f"{command[0]}.log").open("wb") as log:
+            process = subprocess.Popen(command, cwd=self.directory, env=environment, stdout=log, stderr=log)
+        self.cleanup.callback(process.wait)
+        self.cleanup.callback(process.kill)
+        wait_for(f"{command[0]} listens", lambda: is_listening(port))
+        return process
+
+    def start_pebble(self, lifetime_seconds: int = 3600) -> subprocess.Popen[bytes]:
+        """Each run has a new root and no accounts. It rejects 20% of the valid nonces."""
+        settings = {
+            "listenAddress": f"{LOOPBACK}:{ACME_PORT}",
+            "managementListenAddress": f"{LOOPBACK}:{MANAGEMENT_PORT}",
+            "certificate": "pebble.pem",
+            "privateKey": "pebble.key",
+            "httpPort": CHALLENGE_PORT,
+            "certificateValidityPeriod": lifetime_seconds,
+        }
+        (self.directory / "pebble.json").write_text(json.dumps({"pebble": settings}))
+        command = ["pebble", "-config=pebble.json", f"-dnsserver={LOOPBACK}:{DNS_PORT}"]
+        process = self.start(
+            command, ACME_PORT, PEBBLE_VA_NOSLEEP="1", PEBBLE_WFE_NONCEREJECT="20", PEBBLE_AUTHZREUSE="0"
+        )
+        wait_for("Pebble serves its root", lambda: is_listening(MANAGEMENT_PORT))
+        root = request(MANAGEMENT_PORT, "/roots/0", tls=ssl.create_default_context(cafile=self.ca_file))
+        self.trust.load_verify_locations(cadata=root.decode())
+        return process
+
+    def start_haproxy(self, ports: list[int]) -> subprocess.Popen[bytes]:
+        """Spreads Pebble's three validation requests over the gateways."""
+        lines = ["global", "maxconn 400", "listen challenges", f"bind {LOOPBACK}:{CHALLENGE_PORT}", "mode http"]
+        lines += ["balance roundrobin", "retries 3", "option redispatch 1"]
+        lines += [f"timeout {phase} 30s" for phase in ("connect", "client", "server")]
+        lines += [f"server gateway-{port} {LOOPBACK}:{port}" for port in ports]
+        (self.directory / "haproxy.cfg").write_text("\n".join(lines) + "\n")
+        return self.start(["haproxy", "-db", "-f", "haproxy.cfg"], CHALLENGE_PORT)
+
+    def misdirect(self, host: str) -> None:
+        """Resolves `host` to an address without a listener."""
+        request(DNS_MANAGEMENT_PORT, "/add-a", {"host": host, "addresses": ["127.0.0.2"]})
+
+    def pebble_log(self) -> str:
+        return (self.directory / "pebble.log").read_text()
+
+    def orders(self) -> int:
+        return self.pebble_log().count("Added order")
+
+    def is_validating(self, host: str) -> bool:
+        return f"validate w/ HTTP: http://{host}" in self.pebble_log()
