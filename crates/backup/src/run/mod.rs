@@ -37,7 +37,7 @@ pub(crate) struct RunArgs {
     service: Option<Service>,
 
     /// Archive to write: a directory, or s3://BUCKET/PREFIX.
-    #[arg(long, value_name = "ARCHIVE")]
+    #[arg(long, value_name = "ARCHIVE", env = "ARCHIVE")]
     to: Location,
 
     /// Interval between base backups. A restore replays the changes since the last one.
