@@ -75,6 +75,10 @@ provide() {
                 debian_program mkfs.ext4 e2fsprogs && debian_program fsfreeze util-linux
             ;;
         systemd) debian_program systemd-analyze systemd ;;
+        test-hosts)
+            debian_program systemd-nspawn systemd-container && debian_program ip iproute2 &&
+                debian_program rsync rsync && debian_program ssh openssh-client
+            ;;
         postgresql) install_debian postgresql python3-venv ;;
         prometheus) has promtool || { update_debian_index && (find_prometheus); } ;;
         llvm-profdata) install_llvm_profdata ;;
