@@ -23,7 +23,16 @@ LONG_SECONDS = 130
 IDLE_SECONDS = 5
 UPLOAD = random.Random(1).randbytes(12_000_000)
 UPLOAD_HASH = hashlib.sha256(UPLOAD).hexdigest()
-ADDED = ["via", "x-attempt", "x-deadline-ms", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"]
+ADDED = [
+    "via",
+    "x-attempt",
+    "x-deadline-ms",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-proto",
+    "x-real-ip",
+]
 
 
 @dataclass

@@ -88,12 +88,25 @@ pub(crate) struct Logger {
 /// A request extension that receives the matched route. A response extension would be lost if the
 /// request times out or its client disconnects.
 #[derive(Clone, Default)]
-struct RouteSlot(Arc<OnceLock<Arc<Route>>>);
+struct RouteSlot(Arc<RouteDetails>);
+
+#[derive(Default)]
+struct RouteDetails {
+    route: OnceLock<Arc<Route>>,
+    request_id: OnceLock<HeaderValue>,
+}
 
 /// Records the route of a request in its entry, if the access log is enabled.
 pub(crate) fn record_route(request: &Parts, route: &Arc<Route>) {
     if let Some(RouteSlot(slot)) = request.extensions.get() {
-        slot.get_or_init(|| Arc::clone(route));
+        slot.route.get_or_init(|| Arc::clone(route));
+    }
+}
+
+/// Records the ID of a request in its entry, if the access log is enabled.
+pub(crate) fn record_request_id(request: &Parts, id: &HeaderValue) {
+    if let Some(RouteSlot(slot)) = request.extensions.get() {
+        slot.request_id.get_or_init(|| id.clone());
     }
 }
 
@@ -141,6 +154,8 @@ struct Record<'a> {
     endpoint: Option<&'a str>,
     retries: u32,
     trace_id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_id: Option<&'a str>,
 }
 
 fn unwritable(path: &str, error: io::Error) -> StartError {
@@ -273,12 +288,13 @@ impl access_log::Entry for Entry {
             duration_ms: duration.as_micros() as f64 / 1000.0,
             client: self.client,
             user_agent: self.user_agent.as_ref().and_then(|agent| agent.to_str().ok()),
-            route: self.route.0.get().map(|route| route.name()),
+            route: self.route.0.route.get().map(|route| route.name()),
             call: self.called.as_ref().map(|called| called.0.as_str()),
             service: served.as_ref().map(|served| served.service.as_str()),
             endpoint: served.as_ref().map(|served| served.endpoint.as_str()),
             retries: served.as_ref().map_or(0, |served| served.retries),
             trace_id: trace_id.to_string(),
+            request_id: self.route.0.request_id.get().and_then(|id| id.to_str().ok()),
         };
         let mut text = serde_json::to_vec(&line).expect("access log lines serialize to JSON");
         text.push(b'\n');

@@ -294,6 +294,7 @@ impl Settings {
         Features {
             has_admin_listener: !self.admin_listen.is_empty(),
             has_tokens: !self.auth.tokens_file.is_empty(),
+            has_coordinator: !self.base.coordinator.endpoints.is_empty(),
             max_timeout: (timeout < default).then_some(timeout),
         }
     }

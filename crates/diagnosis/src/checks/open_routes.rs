@@ -63,7 +63,11 @@ pub(crate) fn check_open_routes(routes: &[RouteView], upstreams: &UpstreamList) 
 /// Returns true if the route has no `auth`, or only one that rejects some addresses.
 fn is_open(route: &RouteSpec) -> bool {
     let Some(auth) = &route.auth else { return true };
-    auth.allow.is_empty() && auth.tokens.is_none() && auth.jwt.is_none() && auth.forward.is_none()
+    auth.allow.is_empty()
+        && auth.basic.is_none()
+        && auth.tokens.is_none()
+        && auth.jwt.is_none()
+        && auth.forward.is_none()
 }
 
 /// Returns the services and addresses to which a route sends requests, including mirrored ones.
@@ -102,11 +106,16 @@ fn address(url: &str) -> Destination {
 /// protected `/`. Each path of the application then belongs to only one of them.
 fn divide_paths(open: &RouteSpec, protected: &RouteSpec) -> bool {
     let is_exception = |inner: &RouteSpec, outer: &RouteSpec| {
-        let Some(rest) = path_below(prefix(inner), prefix(outer)) else { return false };
-        let is_narrower = !rest.is_empty() || inner.exact_path && !outer.exact_path;
-        is_narrower
-            && inner.matches.headers.is_empty()
-            && upstream_prefix(inner) == format!("{}{rest}", upstream_prefix(outer))
+        let has_narrower_condition = inner.exact_path && !outer.exact_path
+            || inner.path_regex.is_some() && inner.path_regex != outer.path_regex;
+        let is_part = |path: &str, parent: &str| {
+            let Some(rest) = path_below(path, parent) else { return false };
+            (!rest.is_empty() || has_narrower_condition)
+                && upstream_prefix(inner, path)
+                    == format!("{}{rest}", upstream_prefix(outer, parent))
+        };
+        inner.matches.headers.is_empty()
+            && prefixes(inner).all(|path| prefixes(outer).any(|parent| is_part(path, parent)))
     };
     host(open) == host(protected)
         && (is_exception(open, protected) || is_exception(protected, open))
@@ -116,7 +125,8 @@ fn divide_paths(open: &RouteSpec, protected: &RouteSpec) -> bool {
 fn is_variant_of(open: &RouteSpec, protected: &RouteSpec) -> bool {
     !open.matches.headers.is_empty()
         && open.matches.headers != protected.matches.headers
-        && path_below(prefix(open), prefix(protected)).is_some()
+        && prefixes(open)
+            .any(|path| prefixes(protected).any(|parent| path_below(path, parent).is_some()))
         && hosts_overlap(&host(open), &host(protected))
 }
 
@@ -133,17 +143,17 @@ fn hosts_overlap(first: &str, second: &str) -> bool {
     covers(first, second) || covers(second, first)
 }
 
-/// Returns the matched path prefix without a trailing slash.
-fn prefix(route: &RouteSpec) -> &str {
-    route.matches.path_prefix.as_deref().unwrap_or_default().trim_end_matches('/')
+/// Returns the matched path prefixes without a trailing slash.
+fn prefixes(route: &RouteSpec) -> impl Iterator<Item = &str> {
+    route.paths().map(|path| path.trim_end_matches('/'))
 }
 
 /// Returns the prefix that the application receives in place of the matched one.
-fn upstream_prefix(route: &RouteSpec) -> &str {
+fn upstream_prefix<'a>(route: &'a RouteSpec, matched: &'a str) -> &'a str {
     match route.rewrite.as_ref().and_then(|rewrite| rewrite.path_prefix.as_deref()) {
         Some(replacement) => replacement.trim_end_matches('/'),
         None if route.strip_prefix => "",
-        None => prefix(route),
+        None => matched,
     }
 }
 

@@ -148,6 +148,7 @@ impl Sources {
         gateway.upstreams().replace(&specs);
         let is_loaded = |services: &Arc<Services>| services.revision > 0 && stored.revision > 0;
         let mut table = RouteTable::new(&gateway.shared.table.load(), &routes);
+        table.file_access = Arc::clone(&file.file_access);
         table.is_loading = !services.as_ref().is_none_or(is_loaded);
         self.shares.apply(
             table.quota_shares(),

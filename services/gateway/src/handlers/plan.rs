@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::RoutesFileWatch;
 use super::methods::reject_built_in;
+use crate::routing::password_hashes;
 use crate::routing::registry::{Draft, Registry};
 
 pub(super) fn router() -> Router<super::State> {
@@ -41,7 +42,7 @@ pub(super) async fn plan(
     State(file): State<RoutesFileWatch>,
     Json(request): Json<PlanRequest>,
 ) -> Result<Json<PlanResponse>, Problem> {
-    let mut routes = routes.draft().await?;
+    let mut routes = routes.with_context_check(file.context_check()).draft().await?;
     let mut methods = methods.draft().await?;
     let mut response = PlanResponse::default();
     for resource in &request.resources {
@@ -75,7 +76,7 @@ fn put_route(
     spec: RouteSpec,
 ) -> Result<PlanResult, Problem> {
     if file.0.borrow().routes.get(name.as_str()) == Some(&spec) {
-        let spec = json!(spec);
+        let spec = json!(password_hashes::hidden(spec));
         return Ok(PlanResult::accepted(Some(&spec), &spec));
     }
     file.reject_if_defined(name)?;

@@ -1,6 +1,7 @@
 //! Handlers for `/v1/routes`: management of user routes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api::gateway::latest::{RouteList, RouteSpec, RouteView};
 use api::gateway::{Name, RouteSource};
@@ -17,7 +18,8 @@ use erased::InsertEach as _;
 use http::{HeaderMap, StatusCode};
 
 use super::{RoutesFileWatch, delete_document, get_document};
-use crate::routing::registry::{Registry, Update};
+use crate::routing::password_hashes;
+use crate::routing::registry::{ContextCheck, Registry, Update};
 
 pub(super) fn router() -> Router<super::State> {
     Router::new()
@@ -46,7 +48,7 @@ pub(super) async fn list(
     let file = file.0.borrow().clone();
     let view = |source| {
         move |(name, spec): (&String, &RouteSpec)| {
-            (name.clone(), RouteView::new(name, source, spec.clone()))
+            (name.clone(), RouteView::new(name, source, password_hashes::hidden(spec.clone())))
         }
     };
     let stored = documents.entries.iter().map(view(RouteSource::Coordinator));
@@ -129,11 +131,13 @@ pub(super) async fn put(
     let spec: RouteSpec = body.settings(&identity, &["source"])?;
     file.reject_if_defined(&name)?;
     let replaced = replaced_fields(&headers)?;
-    let (outcome, spec) = if replaced.is_empty() {
+    let routes = routes.with_context_check(file.context_check());
+    let (outcome, spec) = if replaced.is_empty() && !password_hashes::has_placeholder(&spec) {
         (routes.put(&name, &spec, &options).await?, spec)
     } else {
         let patch = MergePatch::new(body.settings(&identity, &["source"])?);
-        let update = Update { patch: Some(&patch), replaced: &replaced, initial: Some(&spec) };
+        let patch = (!replaced.is_empty()).then_some(&patch);
+        let update = Update { patch, replaced: &replaced, initial: Some(&spec) };
         routes.update(&name, &update, &options).await?.ok_or_else(|| not_found(&name))?
     };
     Ok(represent(name, RouteSource::Coordinator, spec).with_status(outcome.into()))
@@ -176,6 +180,7 @@ pub(super) async fn patch(
     patch: MergePatch,
 ) -> Result<Representation, Problem> {
     file.reject_if_defined(&name)?;
+    let routes = routes.with_context_check(file.context_check());
     let update =
         Update { patch: Some(&patch), replaced: &replaced_fields(&headers)?, initial: None };
     let (_, spec) =
@@ -209,6 +214,14 @@ pub(super) async fn delete(
 }
 
 impl RoutesFileWatch {
+    /// Returns the validation of a new route against the file and the stored routes.
+    pub(super) fn context_check(&self) -> ContextCheck<RouteSpec> {
+        let file = self.0.borrow().clone();
+        Arc::new(move |name: &Name, spec: &RouteSpec, stored: &[&BTreeMap<String, RouteSpec>]| {
+            file.check_addition(name.as_str(), spec, stored)
+        })
+    }
+
     /// Rejects a write to a route that the file defines, because the file would override it.
     pub(super) fn reject_if_defined(&self, name: &Name) -> Result<(), Problem> {
         if !self.0.borrow().routes.contains_key(name.as_str()) {
@@ -236,7 +249,7 @@ fn replaced_fields(headers: &HeaderMap) -> Result<Vec<&str>, Problem> {
 
 fn represent(name: Name, source: RouteSource, spec: RouteSpec) -> Representation {
     let tag = ETag::of(&spec);
-    Representation::new(RouteView::new(name, source, spec), tag)
+    Representation::new(RouteView::new(name, source, password_hashes::hidden(spec)), tag)
 }
 
 fn not_found(name: &Name) -> Problem {

@@ -15,6 +15,8 @@ use http::header::{
 pub(crate) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(crate) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// The prefix of the headers in which an upstream receives the identity of an authenticated client.
 pub(crate) const IDENTITY_PREFIX: &str = "x-quartet-auth-";
@@ -255,6 +257,29 @@ pub(crate) fn to_upstream(
     let scheme = if client.is_secure { "https" } else { "http" };
     headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
     pseudonym.add_to(headers, version);
+}
+
+/// Adds `X-Real-IP` and `X-Forwarded-Port` to the result of [`to_upstream`].
+pub(crate) fn add_client_and_port(headers: &mut HeaderMap, client: Option<IpAddr>) {
+    if let Some(client) = client {
+        headers.insert(X_REAL_IP, address_value(client.to_canonical()));
+    }
+    let port = public_port(headers);
+    headers.entry(X_FORWARDED_PORT).or_insert(port);
+}
+
+/// Returns the port of the last host in `X-Forwarded-Host`, or the default port of `X-Forwarded-Proto`.
+fn public_port(headers: &HeaderMap) -> HeaderValue {
+    if let Some(host) = headers.get_all(X_FORWARDED_HOST).iter().next_back()
+        && let Some((_, port)) = host.to_str().unwrap_or_default().rsplit_once(':')
+        && let Ok(port) = port.parse::<u16>()
+    {
+        return port.into();
+    }
+    match headers.get(X_FORWARDED_PROTO).map(HeaderValue::as_bytes) {
+        Some(b"https" | b"wss") => HeaderValue::from_static("443"),
+        _ => HeaderValue::from_static("80"),
+    }
 }
 
 /// Appends an address to `X-Forwarded-For`. The result is a single header, because some servers

@@ -6,6 +6,7 @@ pub(crate) mod compression;
 pub(crate) mod cookies;
 pub(crate) mod cors;
 pub(crate) mod error_cause;
+pub(crate) mod fixed_response;
 pub(crate) mod grpc;
 pub(crate) mod headers;
 pub(crate) mod request_body;

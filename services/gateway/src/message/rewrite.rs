@@ -44,16 +44,16 @@ impl HeaderMutations {
     }
 }
 
-/// Replaces `prefix`, with which `target` must start, by `new`.
+/// Replaces `prefix`, with which `target` must start, by `new`. A path that equals `prefix` becomes
+/// exactly `new`, with or without a trailing slash.
 pub(crate) fn replace_prefix(
     target: &PathAndQuery,
     prefix: &str,
     new: &str,
 ) -> Option<PathAndQuery> {
     let rest = target.as_str().get(prefix.len()..)?;
-    let new = new.trim_end_matches('/');
-    let slash = if new.is_empty() && !rest.starts_with('/') { "/" } else { "" };
-    PathAndQuery::from_maybe_shared(Bytes::from([new, slash, rest].concat())).ok()
+    let new = if rest.starts_with('/') { new.trim_end_matches('/') } else { new };
+    PathAndQuery::from_maybe_shared(Bytes::from([new, rest].concat())).ok()
 }
 
 /// Returns true if a request with this `scheme` and host is already at the redirect's destination,
@@ -107,7 +107,8 @@ mod tests {
         };
         assert_eq!(replaced("/shop/cart?a=b", "/shop", "/v2"), "/v2/cart?a=b");
         assert_eq!(replaced("/shop", "/shop", "/"), "/");
-        assert_eq!(replaced("/shop?x", "/shop", "/v2/"), "/v2?x");
+        assert_eq!(replaced("/shop?x", "/shop", "/v2/"), "/v2/?x");
+        assert_eq!(replaced("/shop/", "/shop", "/v2"), "/v2/");
         assert_eq!(replaced("/cart", "", "/v2"), "/v2/cart");
     }
 

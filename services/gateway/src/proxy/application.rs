@@ -15,7 +15,7 @@ use http::{Request, Response, Uri};
 use super::built_in::is_read;
 use super::errors::{invalid_target, reject_loop, route_not_found};
 use super::user_route::{self, RoutedRequest};
-use super::{grpc_call, underscores};
+use super::{grpc_call, request_id, underscores};
 use crate::access_log::record_route;
 use crate::gateway::Gateway;
 use crate::message::body::BoxBody;
@@ -34,10 +34,17 @@ pub(crate) fn handle(gateway: &Gateway, request: Request<Body>) -> ResponseFutur
         spans::grpc::record_request(&head);
     }
     let result = match route_request(gateway, Box::new(head), body, is_grpc_call) {
-        Ok(Dispatch::Route(route, request)) => {
+        Ok(Dispatch::Route(route, mut request)) => {
             let audience =
                 if route.restricts_clients { Audience::Trusted } else { gateway.audience };
-            return Box::pin(user_route::serve(gateway.for_audience(audience), route, request));
+            let id =
+                route.spec().request_id.then(|| request_id::assign(gateway, &mut request.head));
+            let response: ResponseFuture =
+                Box::pin(user_route::serve(gateway.for_audience(audience), route, request));
+            return match id {
+                Some(id) => request_id::add_to_response(id, response),
+                None => response,
+            };
         }
         Ok(Dispatch::Reply(response)) => Ok(*response),
         Err(problem) if is_grpc_call => Ok(grpc_call::response(Err(problem))),
@@ -85,7 +92,7 @@ fn route_request(
         if route.spec().exact_path {
             head.uri.path().to_owned()
         } else {
-            format!("{}/{{*path}}", route.prefix())
+            format!("{}/{{*path}}", route.path(destination.path_index).prefix)
         }
     });
     telemetry::trace::annotate_request("quartet.route", route.name());
@@ -95,8 +102,8 @@ fn route_request(
     if table.has_protected_routes() {
         table.remove_reserved(route, target.host.as_deref(), &mut head.headers);
     }
-    let Destination { route, target: upstream_target, .. } = destination;
-    let request = RoutedRequest { head, body, target, upstream_target, is_grpc };
+    let Destination { route, target: upstream_target, path_index, .. } = destination;
+    let request = RoutedRequest { head, body, target, upstream_target, path_index, is_grpc };
     Ok(Dispatch::Route(route, Box::new(request)))
 }
 

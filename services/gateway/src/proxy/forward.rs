@@ -1,5 +1,6 @@
 //! Converts a routed downstream request into an upstream call.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use chassis::deadline::Deadline;
@@ -13,9 +14,10 @@ use mutex::Mutex;
 use resilience::retry::Repeat;
 
 use super::prefix::X_FORWARDED_PREFIX;
+use super::request_id::X_REQUEST_ID;
 use crate::call::Upgrade;
 use crate::gateway::{Gateway, OutboundRequest, PreparedCall};
-use crate::message::headers::{Downstream, to_upstream, upgrade_of};
+use crate::message::headers::{Downstream, add_client_and_port, to_upstream, upgrade_of};
 use crate::message::request_body::RequestBody;
 use crate::message::rewrite::HeaderMutations;
 use crate::message::target::Target;
@@ -38,6 +40,9 @@ pub(super) struct Forwarding<'a> {
     pub changes: Option<&'a HeaderMutations>,
     pub host: Option<HeaderValue>,
     pub mirror: Option<String>,
+    /// The value of `X-Real-IP`. Quartet's services need neither it nor `X-Forwarded-Port`.
+    pub client: Option<IpAddr>,
+    pub request_id: Option<HeaderValue>,
     pub identity: Option<&'a Identity>,
     pub failure_statuses: Option<Arc<[u16]>>,
 }
@@ -54,6 +59,8 @@ impl<'a> Forwarding<'a> {
             changes: None,
             host: None,
             mirror: None,
+            client: None,
+            request_id: None,
             identity: None,
             failure_statuses: None,
         }
@@ -88,6 +95,13 @@ pub(super) fn prepare(
     }
     if let Some(prefix) = forwarding.prefix {
         head.headers.insert(X_FORWARDED_PREFIX, prefix);
+    }
+    if forwarding.client.is_some() {
+        add_client_and_port(&mut head.headers, forwarding.client);
+    }
+    // The client may have named this header in `Connection`.
+    if let Some(id) = forwarding.request_id {
+        head.headers.insert(X_REQUEST_ID, id);
     }
     if let Some(identity) = forwarding.identity {
         identity.apply(&mut head.headers);

@@ -12,5 +12,7 @@ pub(crate) mod errors;
 mod forward;
 mod grpc_call;
 mod prefix;
+mod request_id;
+mod static_files;
 mod underscores;
 mod user_route;

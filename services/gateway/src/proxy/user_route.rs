@@ -10,10 +10,10 @@ use std::time::Duration;
 use api::gateway::Mirror;
 use chassis::problem::Problem;
 use chassis::proxy::{Body, LimitedUpload, ReadTimeout, limit_body, respond};
-use http::header::ACCEPT_ENCODING;
+use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Response, Version};
+use http::{HeaderValue, Method, Response, Version};
 use http_body::Body as _;
 use resilience::system_random;
 
@@ -21,12 +21,13 @@ use super::authentication::{Authenticated, Authentication, report_denial};
 use super::errors::{ProxyResult, call_problem};
 use super::forward::{Forwarding, prepare};
 use super::grpc_call::{self, RouteCall};
-use super::prefix;
+use super::request_id::X_REQUEST_ID;
+use super::{prefix, static_files};
 use crate::access_log::ServedBy;
 use crate::call::CallError;
 use crate::gateway::{Gateway, PreparedCall};
 use crate::limits::route_limits::{Admission, RatePermit, RouteLimits};
-use crate::message::body::BoxBody;
+use crate::message::body::{BoxBody, full};
 use crate::message::compression::compressed;
 use crate::message::request_body::RequestBody;
 use crate::message::rewrite::redirect;
@@ -48,6 +49,8 @@ pub(super) struct RoutedRequest {
     pub target: Target,
     /// The path and query to send upstream.
     pub upstream_target: PathAndQuery,
+    /// The index of the route's path that has matched.
+    pub path_index: usize,
     pub is_grpc: bool,
 }
 
@@ -65,12 +68,10 @@ pub(super) async fn serve(
     mut request: Box<RoutedRequest>,
 ) -> Response<Body> {
     let gateway = &gateway;
-    let is_grpc = request.is_grpc;
     let cors =
         route.cors.as_ref().map(|cors| Box::new(cors.response_headers(&request.head.headers)));
-    let grpc_call = request.is_stream().then(|| RouteCall::start(gateway, &route, &request.head));
-    let metrics = &gateway.shared.metrics;
-    let timer = metrics.time_route(route.name(), &route.calls);
+    let grpc_call = GrpcCall::start(gateway, &route, &request);
+    let timer = gateway.shared.metrics.time_route(route.name(), &route.calls);
     let mut upload = None;
     let mut rate_meter = None;
     let mut renewed_cookies = RenewedCookies::default();
@@ -81,10 +82,7 @@ pub(super) async fn serve(
         if let Some(auth) = &route.auth {
             let check = authenticate(gateway, &route, auth, &mut request, &mut renewed_cookies);
             match Box::pin(check).await {
-                Ok(mut passed) => {
-                    rate_meter = passed.rate_meter.take();
-                    authenticated = Some(passed);
-                }
+                Ok(passed) => rate_meter = authenticated.insert(passed).rate_meter.take(),
                 Err(Denial::Problem(problem)) => break 'result Err(problem),
                 Err(Denial::Response(response)) => break 'result Ok(*response),
             }
@@ -105,6 +103,13 @@ pub(super) async fn serve(
             }
         }
         let head = &*request.head;
+        if route.fixed_response.is_some() || route.spec().files.is_some() {
+            let target = &request.upstream_target;
+            let local = Box::pin(serve_locally(gateway, &route, head, target, &mut admission));
+            if let Some(result) = local.await {
+                break 'result result;
+            }
+        }
         let accept_encoding = accept_encoding(&route, head);
         let session = route.session(&head.headers, || gateway.shared.proxies.client(head));
         let cookie = session.map(|session| SessionCookie::new(gateway, head, session));
@@ -117,11 +122,7 @@ pub(super) async fn serve(
         }
     };
     timer.ended(result.as_ref().ok().map(Response::status));
-    if let Err(problem) = &result {
-        metrics.local_reply(route.name(), &route.calls, problem.code());
-    }
-    let result = if is_grpc { Ok(grpc_response(grpc_call, result)) } else { result };
-    let mut response = respond(result);
+    let mut response = into_response(gateway, &route, result, grpc_call);
     if let Some(meter) = rate_meter {
         meter.finish(&mut response);
     }
@@ -136,13 +137,69 @@ pub(super) async fn serve(
     response
 }
 
-/// Converts a result to a gRPC response. `call` is present for a call over HTTP/2, and records its end.
-fn grpc_response(call: Option<Box<RouteCall>>, result: ProxyResult) -> Response<BoxBody> {
+/// A request that needs a gRPC response.
+struct GrpcCall {
+    /// Present for a call over HTTP/2, whose end it records.
+    stream: Option<Box<RouteCall>>,
+}
+
+impl GrpcCall {
+    fn start(gateway: &Gateway, route: &Arc<Route>, request: &RoutedRequest) -> Option<Self> {
+        let stream = request.is_stream().then(|| RouteCall::start(gateway, route, &request.head));
+        request.is_grpc.then_some(Self { stream })
+    }
+}
+
+/// Converts a result to a response in the client's protocol, and counts a local reply.
+fn into_response(
+    gateway: &Gateway,
+    route: &Route,
+    result: ProxyResult,
+    grpc: Option<GrpcCall>,
+) -> Response<Body> {
+    if let Err(problem) = &result {
+        gateway.shared.metrics.local_reply(route.name(), &route.calls, problem.code());
+    }
+    let Some(GrpcCall { stream }) = grpc else { return respond(result) };
     let response = grpc_call::response(result);
-    match call {
+    respond(Ok(match stream {
         Some(call) => call.follow(response),
         None => response,
+    }))
+}
+
+/// Returns the route's fixed response or a file. Returns `None` if the request is for its upstream.
+async fn serve_locally(
+    gateway: &Gateway,
+    route: &Route,
+    head: &Parts,
+    target: &PathAndQuery,
+    admission: &mut Option<Box<Admission>>,
+) -> Option<ProxyResult> {
+    let mut response = match &route.fixed_response {
+        Some(fixed) => fixed.response(),
+        None => match static_files::serve(gateway, route, head, target.path()).await {
+            Ok(response) => response,
+            Err(_) if route.spec().has_upstream() => return None,
+            Err(problem) => return Some(Err(problem)),
+        },
+    };
+    if let Some(admission) = admission.take() {
+        admission.on_response(&mut response);
     }
+    route.response_headers.apply(response.headers_mut());
+    allow_slow_reader(route, &mut response);
+    if let Some(accepted) = accept_encoding(route, head) {
+        response = compressed(accepted, response).await;
+    }
+    if head.method == Method::HEAD {
+        // hyper would send the body over HTTP/2.
+        if let Some(len @ 1..) = response.body().size_hint().exact() {
+            response.headers_mut().insert(CONTENT_LENGTH, len.into());
+        }
+        *response.body_mut() = full("");
+    }
+    Some(Ok(response))
 }
 
 /// Returns the codings that the client accepts, if the route compresses responses.
@@ -195,11 +252,12 @@ fn limit_upload(
 fn redirect_response(
     gateway: &Gateway,
     route: &Route,
-    RoutedRequest { head, target, upstream_target, .. }: &RoutedRequest,
+    RoutedRequest { head, target, upstream_target, path_index, .. }: &RoutedRequest,
 ) -> Option<Response<BoxBody>> {
     let action = route.spec().redirect.as_ref()?;
     let original = head.uri.path_and_query().unwrap_or(upstream_target);
-    Some(redirect(action, gateway.shared.proxies.scheme(head), target, route.prefix(), original))
+    let matched = route.path(*path_index).matched();
+    Some(redirect(action, gateway.shared.proxies.scheme(head), target, matched, original))
 }
 
 /// Applies the route's limits. A request with a `rate_permit` has already passed the rate limit.
@@ -227,15 +285,20 @@ fn prepare_call(
     identity: Option<Identity>,
     session: Option<Session>,
 ) -> PreparedCall {
-    let RoutedRequest { mut head, body, target, upstream_target, .. } = request;
+    let RoutedRequest { mut head, body, target, upstream_target, path_index, .. } = request;
     let body = RequestBody::of_request(&head, body);
     let settings = &route.spec().policy;
-    let (policy, upstream) =
-        route.plan(&head.headers, session, || gateway.shared.proxies.client(&head));
+    let client = gateway.shared.proxies.client(&head);
+    let (policy, upstream) = route.plan(&head.headers, session, || client);
+    let stripped = route.path(path_index).stripped.as_ref();
+    let request_id =
+        if route.spec().request_id { head.headers.get(X_REQUEST_ID).cloned() } else { None };
     crate::browser::mark(route, upstream, &mut head);
     let forwarding = Forwarding {
         has_route_timeout: settings.timeout_ms.is_some(),
-        prefix: route.stripped.as_ref().map(|stripped| prefix::forwarded(gateway, &head, stripped)),
+        client,
+        request_id,
+        prefix: stripped.map(|stripped| prefix::forwarded(gateway, &head, stripped)),
         changes: Some(&route.request_headers),
         host: route.upstream_host.clone(),
         mirror: settings.mirror.as_ref().and_then(sample_mirror),

@@ -26,7 +26,7 @@ pub(super) fn find<'a>(
         Some(name) if !headers.contains_key(AUTHORIZATION) => {
             cookie_token(headers, name).map(Credential::Cookie)
         }
-        _ => bearer_token(headers).map(Credential::Bearer),
+        _ => authorization(headers, "bearer").map(Credential::Bearer),
     };
     credential.ok_or_else(|| {
         let mut detail = "the route requires one `Authorization: Bearer TOKEN` header".to_owned();
@@ -44,15 +44,15 @@ pub(super) fn remove_unverified_cookie(headers: &mut HeaderMap, name: &str, veri
     }
 }
 
-/// Returns the token of the only `Authorization` header.
-fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+/// Returns the credentials in the only `Authorization` header, if it has the `expected` scheme.
+pub(super) fn authorization<'a>(headers: &'a HeaderMap, expected: &str) -> Option<&'a str> {
     let mut lines = headers.get_all(AUTHORIZATION).iter();
     let line = lines.next()?;
     if lines.next().is_some() {
         return None;
     }
     let (scheme, token) = line.to_str().ok()?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+    scheme.eq_ignore_ascii_case(expected).then(|| token.trim())
 }
 
 /// Returns the only value of a cookie. A browser repeats a cookie that is set for several paths or domains.

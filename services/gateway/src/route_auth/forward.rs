@@ -14,7 +14,6 @@ use http::header::{
     CONTENT_ENCODING, CONTENT_LENGTH, PROXY_AUTHORIZATION, SET_COOKIE, TE, TRAILER,
 };
 use http::request::Parts;
-use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, Version};
 use resilience::{Clock as _, SystemClock};
 use telemetry::trace;
@@ -25,16 +24,13 @@ use crate::message::body::{BoxBody, full};
 use crate::message::claims::{CLAIMS, SizeRejection};
 use crate::message::cookies;
 use crate::message::headers::{
-    X_FORWARDED_HOST, X_FORWARDED_PROTO, is_same_name, remove_all, text, to_client, to_upstream,
+    X_FORWARDED_HOST, add_client_and_port, is_same_name, remove_all, to_client, to_upstream,
 };
 use crate::upstream::pool::Pool;
 
 const DEFAULT_TIMEOUT_MS: u64 = 5_000;
 /// A denial with a longer body is relayed without it.
 const MAX_DENIAL_BYTES: usize = 64 * 1024;
-
-const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// The headers in which authentication services expect the method and the target of the request.
 static METHOD_HEADERS: [HeaderName; 2] =
@@ -199,14 +195,10 @@ fn describe(head: &Parts, context: &AuthContext<'_>) -> HeaderMap {
     let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
     replace_all(&mut headers, &METHOD_HEADERS, head.method.as_str());
     replace_all(&mut headers, &TARGET_HEADERS, target);
-    if let Some(client) = context.client {
-        headers.insert(X_REAL_IP, text(&client.to_canonical().to_string()));
-    }
     if let Some(host) = last_forwarded_host(&headers) {
         headers.insert(X_FORWARDED_HOST, host);
     }
-    let port = public_port(&headers);
-    headers.entry(X_FORWARDED_PORT).or_insert_with(|| port.into());
+    add_client_and_port(&mut headers, context.client);
     headers
 }
 
@@ -229,17 +221,4 @@ fn last_forwarded_host(headers: &HeaderMap) -> Option<HeaderValue> {
     let line = headers.get_all(X_FORWARDED_HOST).iter().next_back()?;
     let host = line.as_bytes().rsplit(|byte| *byte == b',').next()?;
     HeaderValue::from_bytes(host.trim_ascii()).ok()
-}
-
-/// Returns the port in `X-Forwarded-Host`, or the default port of `X-Forwarded-Proto`.
-fn public_port(headers: &HeaderMap) -> u16 {
-    let host = headers.get(X_FORWARDED_HOST);
-    let authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
-    if let Some(port) = authority.and_then(|authority| authority.port_u16()) {
-        return port;
-    }
-    match headers.get(X_FORWARDED_PROTO).map(HeaderValue::as_bytes) {
-        Some(b"https" | b"wss") => 443,
-        _ => 80,
-    }
 }

@@ -1,10 +1,12 @@
-//! Authentication of a route's requests: IP lists, then a token, then [`forward`] auth.
+//! Authentication of a route's requests: IP lists, then a token or a password, then [`forward`] auth.
 //!
 //! **Invariant:** a check that cannot be made rejects the request.
 //! **Invariant:** only this module sets the identity headers. `message::headers` removes a client's.
 
+mod basic;
 mod credentials;
 mod forward;
+mod hash_queue;
 mod identity;
 mod jwt;
 mod key_cache;
@@ -25,6 +27,8 @@ use http::header::AUTHORIZATION;
 use http::request::Parts;
 use ipnet::IpNet;
 
+use self::basic::BasicAuth;
+pub(crate) use self::basic::parse_hash;
 use self::credentials::Credential;
 pub(crate) use self::forward::{ForwardAuth, RenewedCookies, copied_headers};
 pub(crate) use self::identity::Identity;
@@ -52,6 +56,7 @@ struct Checks {
     deny: Vec<IpNet>,
     tokens: Option<TokenAuthSpec>,
     jwt: Option<JwtAuth>,
+    basic: Option<BasicAuth>,
     forward: Option<ForwardAuth>,
 }
 
@@ -100,7 +105,15 @@ impl RouteAuth {
         };
         checks.check_address(context.client)?;
         remove_all(&mut head.headers, is_identity);
-        let identity = if checks.tokens.is_some() || checks.jwt.is_some() {
+        let identity = if let Some(basic) = &checks.basic
+            && !checks.has_token(head)
+        {
+            // The application could take a JWT in the cookie for verified.
+            if let Some(name) = checks.jwt_cookie() {
+                crate::message::cookies::remove(&mut head.headers, name);
+            }
+            Box::pin(basic.check(&mut head.headers, context.client)).await?
+        } else if checks.tokens.is_some() || checks.jwt.is_some() {
             checks.check_credential(head, context).await?
         } else if checks.forward.is_some() {
             Identity::new("forward")
@@ -152,9 +165,20 @@ impl Checks {
             allow: networks(&spec.allow)?,
             deny: networks(&spec.deny)?,
             tokens: spec.tokens.clone(),
+            basic: spec.basic.as_ref().map(BasicAuth::new),
             jwt: spec.jwt.as_ref().map(JwtAuth::new).transpose().ok()?,
             forward: spec.forward.as_ref().map(ForwardAuth::new).transpose().ok()?,
         })
+    }
+
+    fn jwt_cookie(&self) -> Option<&str> {
+        self.jwt.as_ref()?.cookie.as_deref()
+    }
+
+    /// Returns true if the route accepts tokens and the request has one.
+    fn has_token(&self, head: &Parts) -> bool {
+        (self.tokens.is_some() || self.jwt.is_some())
+            && credentials::find(&head.headers, self.jwt_cookie()).is_ok()
     }
 
     fn check_address(&self, client: Option<IpAddr>) -> Result<(), Problem> {
@@ -176,7 +200,7 @@ impl Checks {
         head: &mut Parts,
         context: &AuthContext<'_>,
     ) -> Result<Identity, Problem> {
-        let cookie = self.jwt.as_ref().and_then(|jwt| jwt.cookie.as_deref());
+        let cookie = self.jwt_cookie();
         let credential = credentials::find(&head.headers, cookie)?;
         let (token, is_jwt) = match credential {
             Credential::Cookie(token) => (token, true),

@@ -39,7 +39,7 @@ pub(super) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     let has_own = !spec.endpoints.is_empty() || spec.dns.is_some();
     let failures = spec.failure_statuses.as_deref().unwrap_or_default();
     require(
-        !spec.exact_path || spec.matches.path_prefix.is_some(),
+        !spec.exact_path || spec.matches.path_prefix.is_some() || !spec.path_prefixes.is_empty(),
         "exact_path",
         "come with match.path_prefix",
     )?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::gateway::MAX_TIMEOUT_MS;
-use api::gateway::latest::{AuthSpec, ForwardAuthSpec, JwtAuthSpec};
+use api::gateway::latest::{AuthSpec, BasicAuthSpec, ForwardAuthSpec, JwtAuthSpec};
 use http::HeaderName;
 use http::header::HOST;
 
@@ -11,8 +11,10 @@ use super::application_settings::{require, within};
 use super::validation::{InvalidRoute, header_name};
 use crate::message::headers::{is_gateway_managed, is_hop_by_hop};
 use crate::message::trusted_proxies::parse_network;
-use crate::route_auth::Remote;
+use crate::route_auth::{Remote, parse_hash};
 
+const MAX_USERS: usize = 1000;
+const MAX_NAME_BYTES: usize = 256;
 const MAX_NETWORKS: usize = 1000;
 /// Maximum length of each list of issuers, audiences, headers or cookies.
 const MAX_AUTH_LIST_ITEMS: usize = 16;
@@ -28,7 +30,7 @@ pub(super) fn check(auth: &AuthSpec) -> Result<(), InvalidRoute> {
     require(
         *auth != AuthSpec::default(),
         "auth",
-        "have `tokens`, `jwt`, `forward`, or an entry in `allow` or `deny`",
+        "have `tokens`, `jwt`, `basic`, `forward`, or an entry in `allow` or `deny`",
     )?;
     require(are_networks(&auth.allow), "auth.allow", NETWORKS)?;
     require(are_networks(&auth.deny), "auth.deny", NETWORKS)?;
@@ -36,10 +38,38 @@ pub(super) fn check(auth: &AuthSpec) -> Result<(), InvalidRoute> {
         check_jwt(jwt)?;
         check_additional_issuers(jwt)?;
     }
+    if let Some(basic) = &auth.basic {
+        check_basic(basic)?;
+    }
     if let Some(forward) = &auth.forward {
         check_forward(forward)?;
     }
     Ok(())
+}
+
+fn check_basic(basic: &BasicAuthSpec) -> Result<(), InvalidRoute> {
+    let is_text =
+        |text: &str| (1..=MAX_NAME_BYTES).contains(&text.len()) && !text.contains(char::is_control);
+    let field = "auth.basic.users";
+    require((1..=MAX_USERS).contains(&basic.users.len()), field, "have 1 to 1000 users")?;
+    for (user, hash) in &basic.users {
+        require(
+            is_text(user) && !user.contains(':'),
+            field,
+            "have names of 1 to 256 bytes without `:` or control characters",
+        )?;
+        if hash == api::plan::HIDDEN {
+            return Err(InvalidRoute::HiddenHash { user: user.clone() });
+        }
+        if parse_hash(hash).is_none() {
+            return Err(InvalidRoute::PasswordHash { user: user.clone() });
+        }
+    }
+    require(
+        basic.realm.as_deref().is_none_or(|realm| is_text(realm) && !realm.contains(['"', '\\'])),
+        "auth.basic.realm",
+        "have 1 to 256 bytes without quotes, backslashes or control characters",
+    )
 }
 
 fn check_jwt(jwt: &JwtAuthSpec) -> Result<(), InvalidRoute> {

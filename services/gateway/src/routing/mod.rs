@@ -3,8 +3,14 @@
 
 mod application_settings;
 mod auth_settings;
+pub(crate) mod file_access;
+mod local_settings;
+pub(crate) mod password_hashes;
+mod path_regex;
 pub(crate) mod patterns;
+mod placeholders;
 mod protection;
+pub(crate) mod redirects;
 pub(crate) mod registry;
 pub(crate) mod routes_file;
 pub(crate) mod sticky;

@@ -45,14 +45,20 @@ pub(super) fn check(spec: &RouteSpec) -> Result<(), UnusablePattern> {
     Ok(())
 }
 
-/// Rejects a route with `auth` whose `match` cannot work, because its application would stay open.
+/// Rejects a path prefix that cannot work.
+pub(super) fn check_path(field: &'static str, path: &str) -> Result<(), UnusablePattern> {
+    path_remedy(path).map_or(Ok(()), |remedy| Err(UnusablePattern { field, remedy }))
+}
+
+/// Rejects a route with `auth` or `respond` whose `match` cannot work, because its application would stay open.
 pub(super) fn check_protection(spec: &RouteSpec) -> Result<(), UnusablePattern> {
     let mut corrected = spec.clone();
     if let Some(prefix) = without_trailing_wildcard(spec) {
         corrected.matches.path_prefix = Some(prefix.to_owned());
     }
+    let is_protective = spec.auth.is_some() || spec.respond.is_some();
     match check(&corrected) {
-        Err(error) if spec.auth.is_some() && error.field.starts_with("match.") => Err(error),
+        Err(error) if is_protective && error.field.starts_with("match.") => Err(error),
         _ => Ok(()),
     }
 }
@@ -168,7 +174,7 @@ fn path_remedy(path: &str) -> Option<String> {
             let prefix = encode(&format!("/{}", literal_segments.join("/")));
             return Some(format!(
                 "a prefix cannot contain {construct}; use a literal prefix such as `{prefix}`, which \
-                 also matches every path below it"
+                 also matches every path below it, and narrow it with match.path_regex if needed"
             ));
         }
     }

@@ -10,7 +10,7 @@ use erased::SortErased as _;
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName};
 
-use super::table::{Route, RouteQuery, is_below};
+use super::table::{Route, RouteQuery, TableEntry, is_below};
 use crate::message::headers::{is_same_name, remove_all};
 use crate::message::spelling::{fold, has_parent_segment, readings};
 use crate::message::target::TargetError;
@@ -23,7 +23,7 @@ const PATH_OVERRIDES: [&str; 2] = ["x-original-url", "x-rewrite-url"];
 const METHOD_OVERRIDES: [&str; 3] =
     ["x-http-method-override", "x-http-method", "x-method-override"];
 
-/// The routes of a table that require authentication.
+/// The routes of a table that require authentication, or that block their paths with a fixed response.
 #[derive(Debug, Default)]
 pub(super) struct Protection {
     routes: Vec<Protected>,
@@ -42,12 +42,12 @@ struct Protected {
 }
 
 impl Protection {
-    /// `routes` are in matching order.
-    pub(super) fn new(routes: &[Arc<Route>]) -> Self {
-        let routes: Vec<_> = routes
+    /// `entries` are in matching order.
+    pub(super) fn new(entries: &[TableEntry]) -> Self {
+        let routes: Vec<_> = entries
             .iter()
             .enumerate()
-            .filter_map(|(position, route)| Protected::new(route, position))
+            .filter_map(|(position, entry)| Protected::new(entry, position))
             .collect();
         let mut reserved: Vec<_> =
             routes.iter().flat_map(|protected| protected.reserved.clone()).collect();
@@ -75,7 +75,7 @@ impl Protection {
         position: usize,
         request: &RouteQuery,
     ) -> Result<(), TargetError> {
-        let others = self.routes.iter().filter(|other| other.position != position);
+        let others = self.routes.iter().filter(|other| other.route.name() != route.name());
         let others = others.filter(|other| other.route.covers_host(request.host));
         if others.clone().next().is_none() {
             return Ok(());
@@ -84,6 +84,10 @@ impl Protection {
             if has_parent_segment(&path) {
                 return Err(TargetError::DotSegment);
             }
+            // `/admin;.css` matches a regex for `.css` only as it is spelled, so later routes count too.
+            let still_matches =
+                route.path_regex.as_ref().is_none_or(|regex| regex.matches_folded(&path));
+            let position = if still_matches { position } else { usize::MAX };
             // A protected route that comes first would have taken the request in this reading of its path.
             let mut earlier = others.clone().take_while(|other| other.position < position);
             if earlier.any(|other| other.would_match(&path, request) && !other.has_checks_of(route))
@@ -120,18 +124,33 @@ pub(super) fn restricts_clients(auth: &AuthSpec) -> bool {
     let is_part =
         |text: &String| parse_network(text).is_some_and(|network| network.prefix_len() > 0);
     let has_networks = !auth.allow.is_empty() && auth.allow.iter().all(is_part);
-    has_networks || auth.tokens.is_some() || auth.jwt.is_some() || auth.forward.is_some()
+    has_networks
+        || auth.basic.is_some()
+        || auth.tokens.is_some()
+        || auth.jwt.is_some()
+        || auth.forward.is_some()
+}
+
+/// Returns true for the status of a fixed response that keeps clients away from a path.
+pub(super) fn is_blocking(status: u64) -> bool {
+    (400..500).contains(&status)
 }
 
 impl Protected {
-    /// Returns `None` if the route has no `auth`.
-    fn new(route: &Arc<Route>, position: usize) -> Option<Self> {
-        let auth = route.spec().auth.as_ref()?;
-        let mut reserved: Vec<_> = auth.forward.iter().flat_map(copied_headers).collect();
+    /// Returns `None` if the route is open.
+    fn new(entry: &TableEntry, position: usize) -> Option<Self> {
+        let route = &entry.route;
+        let spec = route.spec();
+        let status = spec.respond.as_ref().and_then(|respond| respond.status);
+        if spec.auth.is_none() && !status.map(u64::from).is_some_and(is_blocking) {
+            return None;
+        }
+        let forward = spec.auth.as_ref().and_then(|auth| auth.forward.as_ref());
+        let mut reserved: Vec<_> = forward.into_iter().flat_map(copied_headers).collect();
         // The authentication service needs the client's own credentials.
         reserved.retain(|name| name != AUTHORIZATION && name != COOKIE);
         reserved.extend(PATH_OVERRIDES.map(HeaderName::from_static));
-        let folded_prefix = fold(route.prefix()).into_owned();
+        let folded_prefix = fold(&entry.path().prefix).into_owned();
         Some(Self { route: Arc::clone(route), position, folded_prefix, reserved })
     }
 
@@ -146,6 +165,7 @@ impl Protected {
         let mut methods =
             overrides.filter_map(|method| method.to_str().ok()).chain([request.method]);
         has_path
+            && self.route.path_regex.as_ref().is_none_or(|regex| regex.matches_folded(path))
             && methods.any(|method| {
                 let method = &method.to_ascii_uppercase();
                 self.route.meets_conditions(&RouteQuery { method, ..*request })

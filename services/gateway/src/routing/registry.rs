@@ -91,7 +91,12 @@ pub(crate) struct Registry<T> {
     documents: watch::Receiver<Arc<Documents<T>>>,
     /// The revision that requests use, if another task derives their state from the documents.
     applied_revision: Option<watch::Receiver<i64>>,
+    context_check: Option<ContextCheck<T>>,
 }
+
+/// Validates a new document against the existing ones. A later map overrides an earlier one.
+pub(crate) type ContextCheck<T> =
+    Arc<dyn Fn(&Name, &T, &[&BTreeMap<String, T>]) -> Result<(), String> + Send + Sync>;
 
 /// The reason why a document could not be read, written or deleted.
 #[derive(Debug, thiserror::Error)]
@@ -169,6 +174,7 @@ impl From<PutOutcome> for StatusCode {
 pub(crate) struct Features {
     pub has_admin_listener: bool,
     pub has_tokens: bool,
+    pub has_coordinator: bool,
     /// `limits.request_timeout_seconds`, if it limits the timeouts of routes.
     pub max_timeout: Option<Duration>,
 }
@@ -204,6 +210,15 @@ pub(crate) trait Document:
         stored
     }
 
+    /// Replaces the secrets in the JSON of a document by placeholders, which differ from those of `before`
+    /// where the secrets do.
+    fn hide_secrets(_json: &mut Value, _before: Option<&Value>) {}
+
+    /// Replaces placeholders by the secrets in `stored`. Returns true if that has changed `json`.
+    fn restore_secrets(_json: &mut Value, _stored: &Value) -> bool {
+        false
+    }
+
     /// Returns the document to use in place of an invalid one, if the last valid one would be unsafe.
     fn in_place_of(_invalid: &Value) -> Option<Self> {
         None
@@ -228,7 +243,18 @@ impl<T: Document> Registry<T> {
                 follow(mirror.watch(), prefix, features, invalid, publish).await;
             });
         }
-        Self { prefix, etcd, features, documents, applied_revision: None }
+        Self { prefix, etcd, features, documents, applied_revision: None, context_check: None }
+    }
+
+    /// Returns a registry whose writes must also pass `check`.
+    pub(crate) fn with_context_check(self, check: ContextCheck<T>) -> Self {
+        Self { context_check: Some(check), ..self }
+    }
+
+    fn check_new(&self, name: &Name, document: &T) -> Result<(), RegistryError> {
+        document.check_new(self.features).map_err(RegistryError::Invalid)?;
+        let Some(check) = &self.context_check else { return Ok(()) };
+        check(name, document, &[&self.current().entries]).map_err(RegistryError::Invalid)
     }
 
     /// Makes each write also wait until the returned sender has published its revision.
@@ -280,7 +306,7 @@ impl<T: Document> Registry<T> {
         document: &T,
         options: &WriteOptions,
     ) -> Result<PutOutcome, Problem> {
-        document.check_new(self.features).map_err(RegistryError::Invalid)?;
+        self.check_new(name, document)?;
         if !options.is_plain() {
             let update = Update { patch: None, replaced: &[], initial: Some(document) };
             let written = self.update(name, &update, options).await?;
@@ -305,6 +331,7 @@ impl<T: Document> Registry<T> {
             written: BTreeMap::new(),
             capacity: None,
             features: self.features,
+            context_check: self.context_check.clone(),
         };
         if let Some(etcd) = &self.etcd {
             Box::pin(etcd.get(self.prefix.as_bytes())).await.map_err(not_applied)?;
@@ -345,7 +372,7 @@ impl<T: Document> Registry<T> {
                 (None, Some(initial)) => (PutOutcome::Created, (initial.clone(), json!(initial))),
                 (None, None) => return Ok(None),
             };
-            document.check_new(self.features).map_err(RegistryError::Invalid)?;
+            self.check_new(name, &document)?;
             if stored.is_none() && self.loaded().await?.entries.len() >= MAX_DOCUMENTS {
                 return Err(RegistryError::TooMany.into());
             }
@@ -433,17 +460,30 @@ pub(crate) struct Draft<T> {
     written: BTreeMap<String, T>,
     /// Number of documents that can be added; `None` without a coordinator.
     capacity: Option<usize>,
+    context_check: Option<ContextCheck<T>>,
     features: Features,
 }
 
 impl<T: Document> Draft<T> {
     /// Returns the effect that [`Registry::put`] would have.
-    pub(crate) fn put(&mut self, name: &Name, document: T) -> Result<PlanResult, RegistryError> {
+    pub(crate) fn put(
+        &mut self,
+        name: &Name,
+        mut document: T,
+    ) -> Result<PlanResult, RegistryError> {
         let before = self.written.get(name.as_str()).or(self.stored.entries.get(name.as_str()));
+        let mut after = json!(document);
+        if T::restore_secrets(&mut after, &json!(before)) {
+            document = decode::<T>(after.clone()).map_err(RegistryError::Invalid)?.into_known();
+        }
         // A stored document needs no write, even if it predates a stricter check.
         let is_changed = before != Some(&document);
         if is_changed {
             document.check_new(self.features).map_err(RegistryError::Invalid)?;
+            if let Some(check) = &self.context_check {
+                check(name, &document, &[&self.stored.entries, &self.written])
+                    .map_err(RegistryError::Invalid)?;
+            }
         }
         let capacity = self.capacity.ok_or(RegistryError::NoCoordinator)?;
         if before.is_none() {
@@ -459,7 +499,11 @@ impl<T: Document> Draft<T> {
                 field.restore(before);
             }
         }
-        let result = PlanResult::accepted(before.as_ref(), &json!(document));
+        T::hide_secrets(&mut after, before.as_ref());
+        if let Some(before) = &mut before {
+            T::hide_secrets(before, None);
+        }
+        let result = PlanResult::accepted(before.as_ref(), &after);
         self.written.insert(name.to_string(), document);
         Ok(result)
     }
@@ -479,7 +523,15 @@ impl<T: Document> Update<'_, T> {
     /// Returns the changed document and its JSON. The JSON is patched separately so that it keeps the
     /// fields that a newer version has written.
     fn apply(&self, stored: &[u8]) -> Result<(T, Value), RegistryError> {
-        let json = parse_json(stored).map(T::from_stored);
+        let stored = parse_json(stored).map(T::from_stored);
+        let (mut document, mut json) = self.merge_into(stored.clone())?;
+        if T::restore_secrets(&mut json, &stored.unwrap_or_default()) {
+            document = decode::<T>(json.clone()).map_err(RegistryError::Invalid)?.into_known();
+        }
+        Ok((document, json))
+    }
+
+    fn merge_into(&self, json: Result<Value, String>) -> Result<(T, Value), RegistryError> {
         let mut fields = json.iter().filter_map(Value::as_object).flat_map(Map::keys);
         let keeps_nothing =
             self.patch.is_none() || fields.all(|field| self.replaced.contains(&field.as_str()));

@@ -21,9 +21,12 @@ use telemetry::metrics::Gauge;
 use tokio::sync::watch;
 
 use crate::routing::application_settings::check_locally;
-use crate::routing::patterns;
+use crate::routing::file_access::FileAccess;
+use crate::routing::local_settings::check_files_exist;
+use crate::routing::redirects::{find_loop, https_gaps};
 use crate::routing::registry::Features;
 use crate::routing::validation::{InvalidRoute, check, has_effect};
+use crate::routing::{patterns, placeholders};
 use crate::upstream::address::InvalidEndpoint;
 use crate::upstream::static_endpoints::{Endpoints, StaticEndpoints};
 
@@ -35,15 +38,59 @@ pub(crate) struct FileContents {
     pub routes: BTreeMap<String, RouteSpec>,
     /// Endpoints by service.
     pub upstreams: BTreeMap<String, StaticEndpoints>,
+    pub file_access: Arc<FileAccess>,
+    /// Warnings about the redirect loops that a stored route or another server may end.
+    possible_loops: Vec<String>,
 }
 
 impl FileContents {
-    /// Describes each host or path pattern for which a new route would be rejected.
+    /// Describes the probable mistakes that do not make the file invalid.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let warning = |(name, spec): (&String, &RouteSpec)| {
-            patterns::check(spec).err().map(|pattern| format!("routes.{name}: {pattern}"))
+        let mut warnings = self.possible_loops.clone();
+        for (name, spec) in &self.routes {
+            if let Err(pattern) = patterns::check(spec) {
+                warnings.push(format!("routes.{name}: {pattern}"));
+            }
+            for warning in placeholders::warnings(spec) {
+                warnings.push(format!("routes.{name}: {warning}"));
+            }
+        }
+        warnings.extend(https_gaps(&self.routes).iter().map(ToString::to_string));
+        warnings
+    }
+
+    /// Validates a route that is about to join the `stored` routes and those of this file.
+    pub(crate) fn check_addition(
+        &self,
+        name: &str,
+        spec: &RouteSpec,
+        stored: &[&BTreeMap<String, RouteSpec>],
+    ) -> Result<(), String> {
+        if let Some(files) = &spec.files {
+            self.file_access.resolve(name, &files.root).ok_or(
+                "files.root must be an existing directory within `file_roots`; list the directory \
+                 there in the gateway's routes_file, or define the route in that file",
+            )?;
+            check_files_exist(files).map_err(|error| error.to_string())?;
+        }
+        let added = BTreeMap::from([(name.to_owned(), spec.clone())]);
+        let mut sources = stored.to_vec();
+        sources.push(&self.routes);
+        sources.push(&added);
+        find_loop(name, spec, &sources).map_or(Ok(()), |found| Err(found.to_string()))
+    }
+
+    /// Rejects the route `name` if its redirect certainly loops.
+    fn check_loop(&mut self, name: &str, features: Features) -> Result<(), InvalidRoute> {
+        let Some(found) = find_loop(name, &self.routes[name], &[&self.routes]) else {
+            return Ok(());
         };
-        self.routes.iter().filter_map(warning).collect()
+        let may_end = features.has_coordinator || found.leaves_scheme;
+        if found.is_cycle || !may_end {
+            return Err(InvalidRoute::EndlessRedirect(found.to_string()));
+        }
+        self.possible_loops.push(format!("routes.{name}: {found}"));
+        Ok(())
     }
 }
 
@@ -53,6 +100,8 @@ impl FileContents {
 struct Document {
     routes: BTreeMap<Name, RouteSpec>,
     upstreams: BTreeMap<Name, Endpoints>,
+    /// The directories within which stored routes may serve files.
+    file_roots: Vec<PathBuf>,
 }
 
 /// The reason why the file could not be loaded.
@@ -163,6 +212,8 @@ fn parse(text: &str) -> Result<Document, FileError> {
 pub(crate) fn load(text: &str, features: Features) -> Result<FileContents, FileError> {
     let document = parse(text)?;
     let mut contents = FileContents::default();
+    let mut file_access = FileAccess { file_roots: document.file_roots, ..FileAccess::default() };
+    let mut names = Vec::new();
     for (name, spec) in document.routes {
         if let Err(cause) = check(&spec, features).and_then(|()| check_locally(&spec, features)) {
             return Err(FileError::Route { name, cause });
@@ -174,7 +225,20 @@ pub(crate) fn load(text: &str, features: Features) -> Result<FileContents, FileE
         if let Err(cause) = has_effect(&spec) {
             tracing::warn!(route = %name, reason = %cause, "ignoring a field in the routes file");
         }
-        contents.routes.insert(name.into(), spec);
+        if let Some(files) = &spec.files {
+            if let Err(cause) = check_files_exist(files) {
+                return Err(FileError::Route { name, cause });
+            }
+            file_access.own_roots.insert(name.to_string(), files.root.clone());
+        }
+        contents.routes.insert(name.to_string(), spec);
+        names.push(name);
+    }
+    contents.file_access = Arc::new(file_access);
+    for name in names {
+        if let Err(cause) = contents.check_loop(name.as_str(), features) {
+            return Err(FileError::Route { name, cause });
+        }
     }
     for (name, endpoints) in document.upstreams {
         match StaticEndpoints::parse(&endpoints) {

@@ -17,11 +17,14 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use resilience::balance::{Strategy, hash_of};
 use resilience::system_random;
 
+use super::file_access::FileAccess;
+use super::path_regex::PathRegex;
 use super::protection::{Protection, restricts_clients};
 use super::sticky::{Session, Stickiness};
 use crate::limits::auth_checks::AuthCheckLimit;
 use crate::limits::route_limits::RouteLimits;
 use crate::limits::shared_limits::{Demand, QuotaShare, ROUND_INTERVAL};
+use crate::message::fixed_response::FixedResponse;
 use crate::message::rewrite::{HeaderMutations, replace_prefix};
 use crate::message::target::{TargetError, normalize_path, strip_trailing_dot};
 use crate::metrics::RequestSeries;
@@ -106,9 +109,9 @@ pub(crate) struct Route {
     name: String,
     spec: RouteSpec,
     host: Option<HostPattern>,
-    prefix: String,
-    /// The only path that matches, with `exact_path`.
-    exact_path: Option<String>,
+    /// At least one.
+    paths: Vec<RoutePath>,
+    pub(super) path_regex: Option<PathRegex>,
     methods: Vec<&'static str>,
     /// Required headers. `None` matches any value.
     headers: Vec<(HeaderName, Option<HeaderValue>)>,
@@ -118,8 +121,7 @@ pub(crate) struct Route {
     hash_header: Option<HeaderName>,
     /// The `Host` to send upstream, in place of the client's.
     pub(crate) upstream_host: Option<HeaderValue>,
-    /// The part of `prefix` that is removed from the forwarded path.
-    pub(crate) stripped: Option<HeaderValue>,
+    pub(crate) fixed_response: Option<FixedResponse>,
     pub(crate) auth: Option<Arc<RouteAuth>>,
     /// `auth` requires credentials, or admits only some networks.
     pub(crate) restricts_clients: bool,
@@ -131,6 +133,62 @@ pub(crate) struct Route {
     pub(crate) cors: Option<chassis::cors::Policy>,
     pub(crate) request_headers: HeaderMutations,
     pub(crate) response_headers: HeaderMutations,
+}
+
+/// One of the paths of a route.
+#[derive(Debug)]
+pub(crate) struct RoutePath {
+    /// Without a trailing slash.
+    pub prefix: String,
+    /// The only path that matches, with `exact_path`.
+    exact: Option<String>,
+    /// The part of `prefix` that is removed from the forwarded path.
+    pub stripped: Option<HeaderValue>,
+}
+
+impl RoutePath {
+    fn new(spec: &RouteSpec, path: &str) -> Self {
+        // Request paths are normalized in the same way.
+        let path = normalize_path(path).unwrap_or(Cow::Borrowed(path));
+        let prefix = path.trim_end_matches('/');
+        Self {
+            prefix: prefix.to_owned(),
+            exact: spec.exact_path.then(|| path.to_string()),
+            stripped: stripped_prefix(spec, prefix),
+        }
+    }
+
+    /// Returns the start of a request's path that a rewrite or a redirect replaces.
+    pub(crate) fn matched(&self) -> &str {
+        self.exact.as_deref().unwrap_or(&self.prefix)
+    }
+
+    fn covers(&self, path: &str) -> bool {
+        match &self.exact {
+            Some(exact) => exact == path,
+            None => is_below(path, &self.prefix),
+        }
+    }
+}
+
+/// A route with one of its paths. Each path has its own position in the matching order.
+#[derive(Debug)]
+pub(super) struct TableEntry {
+    pub route: Arc<Route>,
+    path_index: usize,
+}
+
+impl TableEntry {
+    pub(super) fn path(&self) -> &RoutePath {
+        self.route.path(self.path_index)
+    }
+
+    /// Returns true if the host and path conditions hold.
+    fn covers(&self, host: Option<&str>, path: &str) -> bool {
+        self.route.covers_host(host)
+            && self.path().covers(path)
+            && self.route.path_regex.as_ref().is_none_or(|regex| regex.matches(path))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,6 +205,7 @@ struct Rank {
     host: HostRank,
     prefix_len: Reverse<usize>,
     matches_paths_below: bool,
+    lacks_regex: bool,
     headers: Reverse<usize>,
     headers_with_any_value: usize,
     matches_any_method: bool,
@@ -169,9 +228,6 @@ impl Route {
             Some(service) => service.to_string(),
             None => route_upstream(name),
         };
-        let prefix = spec.matches.path_prefix.as_deref().unwrap_or("/");
-        // Request paths are normalized in the same way.
-        let prefix = normalize_path(prefix).unwrap_or(Cow::Borrowed(prefix));
         let mut methods: Vec<_> =
             spec.matches.methods.iter().map(|method| method.as_str()).collect();
         if methods.contains(&HttpMethod::Get.as_str()) {
@@ -183,8 +239,8 @@ impl Route {
         Self {
             name: name.to_owned(),
             host: spec.matches.host.as_deref().map(host_pattern),
-            prefix: prefix.trim_end_matches('/').to_owned(),
-            exact_path: spec.exact_path.then(|| prefix.to_string()),
+            paths: spec.paths().map(|path| RoutePath::new(spec, path)).collect(),
+            path_regex: spec.path_regex.as_deref().and_then(|regex| PathRegex::new(regex).ok()),
             methods,
             headers: spec
                 .matches
@@ -196,7 +252,7 @@ impl Route {
             policy: Policy::of(spec),
             hash_header: spec.policy.hash_header.as_deref().and_then(|name| name.parse().ok()),
             upstream_host: rewrite.host.as_deref().and_then(|host| host.parse().ok()),
-            stripped: stripped_prefix(spec, prefix.trim_end_matches('/')),
+            fixed_response: spec.respond.as_ref().map(FixedResponse::new),
             auth: spec.auth.as_ref().map(|auth| Arc::new(RouteAuth::new(auth))),
             restricts_clients: spec.auth.as_ref().is_some_and(restricts_clients),
             stickiness: spec.sticky.as_ref().map(Stickiness::new),
@@ -225,9 +281,9 @@ impl Route {
         &self.spec
     }
 
-    /// Returns the path prefix without a trailing slash.
-    pub(crate) fn prefix(&self) -> &str {
-        &self.prefix
+    /// Returns the path with the `path_index` of a [`Destination`].
+    pub(crate) fn path(&self, index: usize) -> &RoutePath {
+        &self.paths[index]
     }
 
     /// Returns the session of a request, if the route is sticky.
@@ -277,6 +333,7 @@ impl Route {
             .chain(policy.hash_header.as_deref())
             .chain(rate_key)
             .chain(sticky)
+            .chain(self.spec.request_id.then_some("x-request-id"))
     }
 
     /// Returns true if all requests go to one of Quartet's own services.
@@ -299,17 +356,6 @@ impl Route {
         }
     }
 
-    /// Returns true if the route's host and path conditions hold.
-    fn covers(&self, host: Option<&str>, path: &str) -> bool {
-        if !self.covers_host(host) {
-            return false;
-        }
-        match &self.exact_path {
-            Some(exact_path) => exact_path == path,
-            None => is_below(path, &self.prefix),
-        }
-    }
-
     /// Returns true if the route's other conditions hold.
     pub(super) fn meets_conditions(&self, request: &RouteQuery) -> bool {
         let has = |(name, value): &(HeaderName, Option<HeaderValue>)| match value {
@@ -325,7 +371,7 @@ impl Route {
             && !self.spec.redirect.as_ref().is_some_and(request.is_at_destination)
     }
 
-    fn rank(&self) -> Rank {
+    fn rank(&self, path: &RoutePath) -> Rank {
         Rank {
             host: match &self.host {
                 Some(HostPattern::Exact(_)) => HostRank::Exact,
@@ -334,8 +380,9 @@ impl Route {
                 }
                 None => HostRank::Any,
             },
-            prefix_len: Reverse(self.prefix.len()),
-            matches_paths_below: self.exact_path.is_none(),
+            prefix_len: Reverse(path.prefix.len()),
+            matches_paths_below: path.exact.is_none(),
+            lacks_regex: self.path_regex.is_none(),
             headers: Reverse(self.headers.len()),
             headers_with_any_value: self
                 .headers
@@ -349,11 +396,11 @@ impl Route {
     }
 
     /// Returns the request target after the prefix rewrite.
-    fn upstream_target(&self, requested: &PathAndQuery) -> Option<PathAndQuery> {
+    fn upstream_target(&self, path: &RoutePath, requested: &PathAndQuery) -> Option<PathAndQuery> {
         let new = self.spec.rewrite.as_ref().and_then(|rewrite| rewrite.path_prefix.as_deref());
         match new {
-            Some(new) => replace_prefix(requested, &self.prefix, new),
-            None if self.spec.strip_prefix => replace_prefix(requested, &self.prefix, "/"),
+            Some(new) => replace_prefix(requested, path.matched(), new),
+            None if self.spec.strip_prefix => replace_prefix(requested, path.matched(), "/"),
             None => Some(requested.clone()),
         }
     }
@@ -452,7 +499,9 @@ pub(crate) struct Destination {
     pub route: Arc<Route>,
     /// The request target to send upstream.
     pub target: PathAndQuery,
-    /// The route's index in matching order.
+    /// The index of the route's path that has matched.
+    pub path_index: usize,
+    /// The index in matching order.
     position: usize,
 }
 
@@ -460,6 +509,8 @@ pub(crate) struct Destination {
 #[derive(Debug, Default)]
 pub(crate) struct RouteTable {
     routes: Vec<Arc<Route>>,
+    entries: Vec<TableEntry>,
+    pub(crate) file_access: Arc<FileAccess>,
     /// The reserved paths that routes have claimed, by host.
     claimed: BTreeMap<String, Vec<String>>,
     /// The gateway has an admin listener, so no path is reserved.
@@ -486,15 +537,24 @@ impl RouteTable {
             None => Arc::new(Route::new(name, spec)),
         };
         let mut routes: Vec<_> = specs.iter().map(route).collect();
-        routes.sort_by_cached_key(|route| route.rank());
+        routes.sort_by_cached_key(|route| route.rank(route.path(0)));
+        let mut entries = Vec::new();
+        for route in &routes {
+            for path_index in 0..route.paths.len() {
+                entries.push(TableEntry { route: Arc::clone(route), path_index });
+            }
+        }
+        entries.sort_by_cached_key(|entry| entry.route.rank(entry.path()));
         let mut claimed: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for route in routes.iter().filter(|route| is_reserved(&route.prefix)) {
-            if let Some(host) = exact_host(&route.spec.matches) {
-                claimed.entry(host).or_default().push(route.prefix.clone());
+        for entry in entries.iter().filter(|entry| is_reserved(&entry.path().prefix)) {
+            if let Some(host) = exact_host(&entry.route.spec.matches) {
+                claimed.entry(host).or_default().push(entry.path().prefix.clone());
             }
         }
         Self {
-            protection: Protection::new(&routes),
+            protection: Protection::new(&entries),
+            entries,
+            file_access: Arc::default(),
             routes,
             claimed,
             has_all_paths,
@@ -518,10 +578,10 @@ impl RouteTable {
 
     /// Returns true if any route has this host and path, whatever its other conditions.
     pub(crate) fn covers(&self, host: Option<&str>, path: &str) -> bool {
-        self.routes.iter().any(|route| route.covers(host, path))
+        self.entries.iter().any(|entry| entry.covers(host, path))
     }
 
-    /// Returns true if any route requires authentication.
+    /// Returns true if any route requires authentication or blocks its paths.
     pub(crate) const fn has_protected_routes(&self) -> bool {
         !self.protection.is_empty()
     }
@@ -561,8 +621,8 @@ impl RouteTable {
         host: Option<&'a str>,
         path: &'a str,
     ) -> impl Iterator<Item = &'a str> {
-        let routes = self.routes.iter().filter(move |route| route.covers(host, path));
-        routes.flat_map(|route| route.headers.iter().map(|(name, _)| name.as_str()))
+        let entries = self.entries.iter().filter(move |entry| entry.covers(host, path));
+        entries.flat_map(|entry| entry.route.headers.iter().map(|(name, _)| name.as_str()))
     }
 
     /// Removes the metric series of the routes that `next`, which replaces this table, does not have.
@@ -591,12 +651,17 @@ impl RouteTable {
         if self.is_gateway_path(request.host, path) {
             return None;
         }
-        let is_match = |route: &Arc<Route>| {
-            route.covers(request.host, path) && route.meets_conditions(request)
+        let is_match = |entry: &TableEntry| {
+            entry.covers(request.host, path) && entry.route.meets_conditions(request)
         };
-        let position = self.routes.iter().position(is_match)?;
-        let route = Arc::clone(&self.routes[position]);
-        Some(Destination { target: route.upstream_target(request.target)?, route, position })
+        let position = self.entries.iter().position(is_match)?;
+        let entry = &self.entries[position];
+        Some(Destination {
+            route: Arc::clone(&entry.route),
+            target: entry.route.upstream_target(entry.path(), request.target)?,
+            path_index: entry.path_index,
+            position,
+        })
     }
 }
 

@@ -13,19 +13,25 @@ use http::{HeaderName, HeaderValue};
 use serde_json::Value;
 
 use crate::message::target::{TargetError, check_route_path, normalize_path};
+use crate::routing::application_settings::require;
+use crate::routing::path_regex::PathRegex;
 use crate::routing::patterns::{self, UnusablePattern};
 use crate::routing::registry::{Document, Features};
 use crate::routing::table::{RESERVED, exact_host, is_below};
-use crate::routing::{application_settings, stored};
+use crate::routing::{application_settings, local_settings, password_hashes, placeholders, stored};
 use crate::upstream::address::{InvalidEndpoint, parse_dns_name, parse_url};
 
+const MAX_PATH_PREFIXES: usize = 64;
 /// One day.
 const MAX_ROUTE_TIMEOUT_MS: u64 = 86_400_000;
 
 /// The reason why a route is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidRoute {
-    #[error("a route needs exactly one of `service`, `endpoints`, `dns` and `redirect`")]
+    #[error(
+        "a route needs exactly one of `service`, `endpoints`, `dns`, `redirect`, `respond` and `files`; \
+         `files` can also come with one of the first three"
+    )]
     OneTarget,
     #[error(
         "endpoints: at most {MAX_ENDPOINTS} are allowed; register more as instances of a service"
@@ -73,6 +79,17 @@ pub(crate) enum InvalidRoute {
     TwoPrefixes,
     #[error("redirect needs a `scheme`, `host` or `path_prefix`; otherwise it would loop")]
     RedirectLoop,
+    #[error("{0}")]
+    EndlessRedirect(String),
+    #[error("match.path_regex: {0}")]
+    Regex(String),
+    #[error(
+        "auth.basic.users.{user} must be a bcrypt hash with a cost of 4 to 17; create one with \
+         `htpasswd -nB USER` and copy the part after the colon"
+    )]
+    PasswordHash { user: String },
+    #[error("auth.basic.users.{user}: no hash is stored for this placeholder; give the real hash")]
+    HiddenHash { user: String },
     #[error("redirect.{0}")]
     Redirect(&'static str),
     #[error(
@@ -122,7 +139,16 @@ impl Document for RouteSpec {
     }
 
     fn warning(&self) -> Option<String> {
-        patterns::check(self).err().map(|pattern| pattern.to_string())
+        let pattern = patterns::check(self).err().map(|pattern| pattern.to_string());
+        pattern.or_else(|| placeholders::warnings(self).into_iter().next())
+    }
+
+    fn hide_secrets(json: &mut Value, before: Option<&Value>) {
+        password_hashes::hide_in_plan(json, before);
+    }
+
+    fn restore_secrets(json: &mut Value, stored: &Value) -> bool {
+        password_hashes::restore(json, stored)
     }
 
     fn to_stored(json: Value) -> Value {
@@ -212,6 +238,8 @@ pub(crate) fn check(spec: &RouteSpec, features: Features) -> Result<(), InvalidR
         !spec.endpoints.is_empty(),
         spec.dns.is_some(),
         spec.redirect.is_some(),
+        spec.respond.is_some(),
+        spec.files.is_some() && !spec.has_upstream(),
     ];
     if targets.into_iter().filter(|is_set| *is_set).count() != 1 {
         return Err(InvalidRoute::OneTarget);
@@ -225,7 +253,8 @@ pub(crate) fn check(spec: &RouteSpec, features: Features) -> Result<(), InvalidR
     if let Some(name) = &spec.dns {
         parse_dns_name(name)?;
     }
-    if spec.matches.host.is_none() && spec.matches.path_prefix.is_none() {
+    let has_path = spec.matches.path_prefix.is_some() || !spec.path_prefixes.is_empty();
+    if spec.matches.host.is_none() && !has_path && spec.path_regex.is_none() {
         return Err(InvalidRoute::MatchesAll);
     }
     check_host_and_prefix(spec, features).map_err(|error| match patterns::check(spec) {
@@ -253,6 +282,7 @@ pub(crate) fn check(spec: &RouteSpec, features: Features) -> Result<(), InvalidR
         check_breaker(breaker)?;
     }
     check_policy(&spec.policy)?;
+    local_settings::check(spec)?;
     application_settings::check(spec)
 }
 
@@ -260,9 +290,21 @@ fn check_host_and_prefix(spec: &RouteSpec, features: Features) -> Result<(), Inv
     if let Some(host) = &spec.matches.host {
         check_host(host)?;
     }
-    let Some(prefix) = &spec.matches.path_prefix else { return Ok(()) };
     let may_be_reserved = features.has_admin_listener || exact_host(&spec.matches).is_some();
-    check_path_prefix(prefix, may_be_reserved)
+    let field = "match.path_prefixes";
+    if let Some(prefix) = &spec.matches.path_prefix {
+        require(spec.path_prefixes.is_empty(), field, "be omitted with match.path_prefix")?;
+        check_path_prefix("match.path_prefix", prefix, may_be_reserved)?;
+    }
+    require(spec.path_prefixes.len() <= MAX_PATH_PREFIXES, field, "list at most 64 paths")?;
+    for prefix in &spec.path_prefixes {
+        patterns::check_path(field, prefix)?;
+        check_path_prefix(field, prefix, may_be_reserved)?;
+    }
+    if let Some(regex) = &spec.path_regex {
+        PathRegex::new(regex).map_err(InvalidRoute::Regex)?;
+    }
+    Ok(())
 }
 
 fn check_breaker(breaker: &BreakerSpec) -> Result<(), InvalidRoute> {
@@ -392,7 +434,10 @@ pub(super) fn check_authority(field: &'static str, text: &str) -> Result<(), Inv
     }
 }
 
-fn check_header_changes(field: &'static str, changes: &HeaderChanges) -> Result<(), InvalidRoute> {
+pub(super) fn check_header_changes(
+    field: &'static str,
+    changes: &HeaderChanges,
+) -> Result<(), InvalidRoute> {
     if changes.remove.len() > MAX_FIELDS {
         return Err(InvalidRoute::TooManyHeaders { field });
     }
@@ -441,8 +486,11 @@ fn check_host(host: &str) -> Result<(), InvalidRoute> {
     }
 }
 
-fn check_path_prefix(prefix: &str, may_be_reserved: bool) -> Result<(), InvalidRoute> {
-    let field = "match.path_prefix";
+fn check_path_prefix(
+    field: &'static str,
+    prefix: &str,
+    may_be_reserved: bool,
+) -> Result<(), InvalidRoute> {
     check_path(field, prefix)?;
     let prefix =
         normalize_path(prefix).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;

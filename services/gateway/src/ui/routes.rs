@@ -60,7 +60,7 @@ pub(super) async fn routes(
                             td { a href={ "/ui/routes/" (encode(name)) } { (name) } }
                             td.wide { (conditions(spec)) }
                             td { (target(spec)) }
-                            td { @if spec.redirect.is_some() { "–" } @else { (endpoints(&upstreams, &upstream_of(route))) } }
+                            td { @if !spec.has_upstream() { "–" } @else { (endpoints(&upstreams, &upstream_of(route))) } }
                             td.number { (format::rate(series.rate(REQUESTS))) }
                             td.number.bad[series.rate(SERVER_ERRORS) > Some(0.0)] { (format::rate(series.rate(SERVER_ERRORS))) }
                             td.wide { @for feature in features(spec) { span.attribute { (feature) } " " } }
@@ -110,7 +110,7 @@ pub(super) async fn detail(
         (heading(&html! { "Route " (name) }, &html! { @if !is_in_file { (delete_button) } }))
         (live("definition", "Definition", &definition))
         @if !issuers.is_empty() { (live("issuers", "Token issuers", &issuer_table(&issuers))) }
-        @if spec.redirect.is_none() { (live("endpoints", "Endpoints", &upstreams::endpoints(&probed))) }
+        @if spec.has_upstream() { (live("endpoints", "Endpoints", &upstreams::endpoints(&probed))) }
     };
     Ok(render_page(&format!("Routes: {name}"), &flash, &main))
 }
@@ -142,7 +142,7 @@ fn issuer_table(issuers: &[IssuerStatus]) -> Markup {
 
 /// Renders one table row for each value below `path`, under its name in the API.
 fn setting_rows(path: &str, value: &Value) -> Markup {
-    let is_header = path.starts_with(".match.headers.") || path.contains("_headers.set.");
+    let is_header = path.contains(".headers.") || path.contains("_headers.set.");
     let text = match value {
         // These have an effect even without any field.
         _ if matches!(path, ".auth.tokens" | ".sticky") && *value == json!({}) => value.to_string(),
@@ -153,7 +153,7 @@ fn setting_rows(path: &str, value: &Value) -> Markup {
         Value::Array(issuers) if path == ".auth.jwt.additional_issuers" => {
             return html! { @for (index, issuer) in issuers.iter().enumerate() { (setting_rows(&format!("{path}[{index}]"), issuer)) } };
         }
-        _ if is_header => redact::HIDDEN.to_owned(),
+        _ if is_header || path.starts_with(".auth.basic.users.") => redact::HIDDEN.to_owned(),
         Value::String(url) if path.ends_with("url") => redact::url(url),
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -260,14 +260,17 @@ fn conditions(spec: &RouteSpec) -> Markup {
     html! {
         code.data {
             @for method in &matches.methods { (method.as_str()) " " }
-            (matches.host.as_deref().unwrap_or_default()) (matches.path_prefix.as_deref().unwrap_or("/"))
+            (matches.host.as_deref().unwrap_or_default()) (spec.paths().collect::<Vec<_>>().join(", "))
         }
+        @if let Some(regex) = &spec.path_regex { " " span.attribute { "regex " (regex) } }
         @for name in matches.headers.keys() { " " span.attribute { "header " (name) } }
     }
 }
 
 fn target(spec: &RouteSpec) -> Markup {
     html! {
+        @if let Some(respond) = &spec.respond { "fixed response " (respond.status.unwrap_or(200)) }
+        @if let Some(files) = &spec.files { div { "files in " code.data { (files.root) } } }
         @if let Some(service) = &spec.service { "service " (service.as_str()) }
         @if let Some(name) = &spec.dns { "DNS " code { (name) } }
         @for url in &spec.endpoints { div { code { (redact::url(url)) } } }
@@ -310,6 +313,7 @@ fn features(spec: &RouteSpec) -> Vec<String> {
         .map(|split| format!("split to {} (weight {})", split.service, split.weight));
     let flags = [
         (spec.auth.is_some(), "authentication"),
+        (spec.request_id, "request ID"),
         (spec.exact_path, "exact path"),
         (spec.sticky.is_some(), "sticky"),
         (spec.tls.is_some(), "custom TLS"),

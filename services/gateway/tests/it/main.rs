@@ -63,3 +63,4 @@ mod ui_health;
 mod ui_pages;
 mod upgrades;
 mod uploads;
+mod web_server;

@@ -1,12 +1,14 @@
 //! Authentication settings of a route.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::auth::Role;
 
-/// Authentication of a route. A request must pass every check that is set, but only one of `tokens` and
-/// `jwt`.
+/// Authentication of a route. A request must pass every check that is set, but only one of `tokens`,
+/// `jwt` and `basic`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -26,6 +28,22 @@ pub struct AuthSpec {
     /// Delegate the decision to an authentication service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forward: Option<ForwardAuthSpec>,
+    /// Accept a user name and a password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub basic: Option<BasicAuthSpec>,
+}
+
+/// Requires HTTP basic authentication (RFC 7617).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct BasicAuthSpec {
+    /// The bcrypt hash of each user's password, by user name: 1 to 1,000 users. Responses have `(hidden)`
+    /// in place of a hash. In a request, that value keeps the user's stored hash.
+    pub users: BTreeMap<String, String>,
+    /// Realm of the challenge. Default: `restricted`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub realm: Option<String>,
 }
 
 /// Requires a Quartet token whose prefixes cover the name of the route.

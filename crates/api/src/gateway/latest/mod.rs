@@ -18,13 +18,16 @@
 //! [`RouteSpec`] rejects an unknown field, so that the gateway reports a misspelled one.
 //! [`RouteDefinition`] keeps it, so that a client does not remove a setting of a newer gateway.
 //!
-//! **Invariant:** a new setting is a field of a type in this module. Released clients reject an
-//! unknown field in `match`, `policy` and the other objects that they know.
+//! **Invariant:** a new setting is a field of a type in this module. Clients of 0.1.0 reject an
+//! unknown field in `match`, `policy` and the other objects that they know, so an unset one is omitted.
 
 mod auth;
+mod local;
 mod route;
 mod upstream;
+mod wire;
 
 pub use auth::*;
+pub use local::{FilesSpec, RespondSpec};
 pub use route::{RouteDefinition, RouteList, RouteSpec, RouteView};
 pub use upstream::*;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{AuthSpec, HealthCheckSpec, StickySpec, UpstreamTls};
+use super::{AuthSpec, FilesSpec, HealthCheckSpec, RespondSpec, StickySpec, UpstreamTls, wire};
 use crate::gateway::{
     self, Cors, Name, Protocol, Redirect, Rewrite, RouteMatch, RoutePolicy, RouteSource,
 };
@@ -15,85 +15,117 @@ use crate::unknown_fields::WithUnknownFields;
 /// this type.
 pub type RouteDefinition = WithUnknownFields<RouteSpec>;
 
-/// Definition of a route: match conditions and exactly one target (`service`, `endpoints`, `dns` or
-/// `redirect`).
+/// Definition of a route: match conditions and one target (`service`, `endpoints`, `dns`, `redirect`,
+/// `respond` or `files`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[serde(from = "wire::RouteSpec", into = "wire::RouteSpec")]
 #[schema(example = json!({
     "match": {"path_prefix": "/shop"}, "endpoints": ["http://127.0.0.1:9000"], "strip_prefix": true
 }))]
 #[non_exhaustive]
 pub struct RouteSpec {
-    /// Match conditions. At least `host` or `path_prefix` is required.
+    /// Match conditions. A host or a path is required.
     #[serde(rename = "match")]
+    #[schema(value_type = wire::RouteMatch)]
     pub matches: RouteMatch,
+    /// The setting `match.path_prefixes`: several paths in place of `match.path_prefix`.
+    #[serde(skip)]
+    pub path_prefixes: Vec<String>,
+    /// The setting `match.path_regex`: a regular expression that the path must also match.
+    #[serde(skip)]
+    pub path_regex: Option<String>,
     /// Target service: a name registered in the coordinator or configured under `[upstreams]`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub service: Option<Name>,
     /// Target endpoints, each `http://host:port` or `https://host:port`. At most 64.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub endpoints: Vec<String>,
     /// Target DNS name, as `host:port` or `https://host:port`. Each of its addresses is an
     /// endpoint. The gateway resolves the name every 5 seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub dns: Option<String>,
     /// Protocol of `endpoints` or `dns`. Default: `http1`.
     #[serde(default)]
     pub protocol: Protocol,
     /// Health check path of `endpoints` or `dns`, such as `/healthz`.
     /// Default: no active health checks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub health_path: Option<String>,
     /// Redirect to return instead of proxying the request.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub redirect: Option<Redirect>,
     /// If true, removes the matched path prefix before forwarding. Default: false.
     #[serde(default)]
     pub strip_prefix: bool,
     /// Path, host and header rewrites.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub rewrite: Option<Rewrite>,
     /// CORS policy. If omitted, CORS requests and headers pass through unchanged.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub cors: Option<Cors>,
     /// If true, gzips uncompressed responses over 1 KiB for clients that accept gzip. Images and
     /// event streams are not compressed. Default: false.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub compress: bool,
     /// Timeouts, retries, load balancing and limits.
     #[serde(default)]
     pub policy: RoutePolicy,
     /// If true, the route matches only the path `match.path_prefix` itself. Default: false.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub exact_path: bool,
     /// If true, paths may contain `//`, a backslash and `%5C`. Default: false.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub lenient_paths: bool,
     /// Maximum size of a request body in bytes. At least 1. Default: `limits.max_body_bytes`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub max_body_bytes: Option<u64>,
     /// Time in seconds for which a request body, a response or a tunnel may make no progress: 1 to
     /// 86,400. Default: the gateway's settings.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub idle_timeout_seconds: Option<u64>,
     /// Statuses that count against an endpoint's circuit breaker: 400 to 599. Default: 502, 503 and 504.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub failure_statuses: Option<Vec<u16>>,
     /// Session affinity. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub sticky: Option<StickySpec>,
     /// TLS settings for the `https` URLs in `endpoints` or `dns`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub tls: Option<UpstreamTls>,
     /// Settings of the active health checks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub health_check: Option<HealthCheckSpec>,
     /// Authentication. Default: the route is open.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub auth: Option<AuthSpec>,
+    /// Fixed response to return instead of proxying the request.
+    #[serde(default)]
+    pub respond: Option<RespondSpec>,
+    /// Static files to serve. If the route also has `service`, `endpoints` or `dns`, that target receives
+    /// the requests for which there is no file.
+    #[serde(default)]
+    pub files: Option<FilesSpec>,
+    /// If true, each request gets an `X-Request-ID`, which the response and the access log also have.
+    /// Default: false.
+    #[serde(default)]
+    pub request_id: bool,
 }
 
 impl RouteSpec {
+    /// Returns the path prefixes that the route matches, which is `/` if it names none.
+    pub fn paths(&self) -> impl Iterator<Item = &str> {
+        let default = self.path_prefixes.is_empty().then_some("/");
+        let single = self.matches.path_prefix.as_deref().or(default);
+        single.into_iter().chain(self.path_prefixes.iter().map(String::as_str))
+    }
+
+    /// Returns true if the route forwards requests to `service`, `endpoints` or `dns`.
+    #[must_use]
+    pub fn has_upstream(&self) -> bool {
+        self.service.is_some() || !self.endpoints.is_empty() || self.dns.is_some()
+    }
+
     /// Returns the settings that the released type can express.
     #[must_use]
     pub fn to_released(&self) -> gateway::RouteSpec {
