@@ -207,7 +207,9 @@ impl Document {
         for route in routes.iter().filter(|route| route["source"] != "file") {
             if route["auth"]["basic"].is_object() {
                 let name = name_of(route);
-                note!("note: the password hashes of route {name} are hidden; another cluster needs the real ones");
+                note!(
+                    "note: the password hashes of route {name} are hidden; another cluster needs the real ones"
+                );
             }
             self.add(&Kind::ROUTE, &[name_of(route)], except(route.clone(), &["name", "source"]));
         }

@@ -107,7 +107,7 @@ fn definition(kind: &'static Kind, name: String, node: Node) -> Result<Definitio
         }
     }
     let mut values = super::diff::flatten(&settings);
-values.retain(|path, _| !super::diff::is_password_hash(path));
+    values.retain(|path, _| !super::diff::is_password_hash(path));
     if let Some((path, _)) = values.iter().find(|(_, value)| **value == HIDDEN) {
         return Err(invalid(path, &"this is the placeholder of a secret; give the real value"));
     }

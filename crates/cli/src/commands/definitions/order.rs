@@ -1,4 +1,4 @@
-//! Orders queues so that each follows its dead-letter queue.
+//! Orders queues so that each follows its dead-letter queue, and redirects after their targets.
 
 use std::collections::BTreeMap;
 
@@ -37,13 +37,29 @@ pub(super) fn sort(definitions: Vec<Definition>) -> WriteOrder {
         }
         order.definitions.extend(chain.into_iter().rev());
     }
+    // The gateway rejects a redirect that would loop without the route of its target.
+    let (redirects, others): (Vec<_>, Vec<_>) = others.into_iter().partition(is_redirect);
     order.definitions.extend(others);
+    order.definitions.extend(redirects);
     order
+}
+
+fn is_redirect(definition: &Definition) -> bool {
+    let settings = &definition.settings;
+    settings["redirect"].is_object()
+        || matches!(settings["respond"]["status"].as_u64(), Some(300..400))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn redirect_follows_route_with_hidden_hash() {
+        let text = "[routes]\na.redirect.path_prefix = '/b'\nb.auth.basic.users.ada = '(hidden)'";
+        let order = sort(super::super::file::parse(text).unwrap());
+        assert_eq!(order.definitions[1].name, "a");
+    }
 
     #[test]
     fn queue_follows_its_dead_letter_queue_and_cycle_is_broken() {

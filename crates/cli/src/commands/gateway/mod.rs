@@ -98,7 +98,7 @@ pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::R
                 .column("ROUTE", |route| &route.name)
                 .column("HOST", |route| or_dash(route.spec.matches.host.as_ref()))
                 .column("PREFIX", |route| route::prefixes(&route.spec))
-.column("DESTINATION", |route| route::destination(&route.spec))
+                .column("DESTINATION", |route| route::destination(&route.spec))
                 .print();
             warn_rejected(&list.refused);
             Ok(())

@@ -89,9 +89,8 @@ pub(super) async fn put(session: &Session, args: PutArgs) -> anyhow::Result<()> 
     let mut patch = Patch::new(FLAGS);
     if args.service.is_some() || args.endpoint_urls.is_some() {
         // A route has exactly one kind of destination.
-        patch.clear(&["/service", "/endpoints", "/dns", "/redirect", "/respond"]);
+        patch.clear(&["/service", "/endpoints", "/dns", "/redirect"]);
     }
-if args.path_prefix.is_some() { patch.clear(&["/match/path_prefixes"]); }
     patch.set("host", args.host);
     patch.set("path-prefix", args.path_prefix);
     patch.set("path-regex", args.path_regex);
