@@ -53,6 +53,8 @@ mod public_gateway;
 #[cfg(test)]
 mod rebuild;
 #[cfg(test)]
+mod rotation;
+#[cfg(test)]
 mod salvage;
 #[cfg(test)]
 mod security;
