@@ -1246,3 +1246,72 @@ tests:
               summary: The archive of the archiver at a has a new gap
               description: The archiver takes a new base by itself. `quartet backup list` shows the times that cannot be restored.
       - { eval_time: 65m, alertname: QuartetArchiveGap }
+
+  - name: certificate alerts depend on the lifetime and ignore a retired CA
+    interval: 1m
+    input_series:
+      # 29 of 90 days left.
+      - series: certificate_start_timestamp_seconds{instance="a",setting="tls",role="leaf",name="acme-due"}
+        values: -5270400+0x30
+      - series: certificate_expiry_timestamp_seconds{instance="a",setting="tls",role="leaf",name="acme-due"}
+        values: 2505600+0x30
+      # 17 of 90 days left.
+      - series: certificate_start_timestamp_seconds{instance="a",setting="tls",role="leaf",name="acme-late"}
+        values: -6307200+0x30
+      - series: certificate_expiry_timestamp_seconds{instance="a",setting="tls",role="leaf",name="acme-late"}
+        values: 1468800+0x30
+      # 2 of 6 days left.
+      - series: certificate_start_timestamp_seconds{instance="a",setting="tls",role="leaf",name="short"}
+        values: -345600+0x30
+      - series: certificate_expiry_timestamp_seconds{instance="a",setting="tls",role="leaf",name="short"}
+        values: 172800+0x30
+      # 31 of 825 days left.
+      - series: certificate_start_timestamp_seconds{instance="a",setting="tls",role="leaf",name="node"}
+        values: -68601600+0x30
+      - series: certificate_expiry_timestamp_seconds{instance="a",setting="tls",role="leaf",name="node"}
+        values: 2678400+0x30
+      # 2 of 7300 days left.
+      - series: certificate_start_timestamp_seconds{instance="a",setting="tls",role="ca",name="root"}
+        values: -630547200+0x30
+      - series: certificate_expiry_timestamp_seconds{instance="a",setting="tls",role="ca",name="root"}
+        values: 172800+0x30
+      # 1 of 7300 days left.
+      - series: certificate_start_timestamp_seconds{instance="a",setting="tls",role="other_ca",name="retired"}
+        values: -630633600+0x30
+      - series: certificate_expiry_timestamp_seconds{instance="a",setting="tls",role="other_ca",name="retired"}
+        values: 86400+0x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuartetCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, role: leaf, name: acme-late }
+            exp_annotations:
+              summary: The certificate acme-late at a expires soon
+              description: Renew it. For an ACME certificate, the gateway's log shows why the renewal fails.
+          - exp_labels: { severity: ticket, instance: a, role: ca, name: root }
+            exp_annotations:
+              summary: The certificate root at a expires soon
+              description: Renew it. For an ACME certificate, the gateway's log shows why the renewal fails.
+      - eval_time: 20m
+        alertname: QuartetCertificateExpiryImminent
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a, role: ca, name: root }
+            exp_annotations:
+              summary: The certificate root at a is about to expire, or has expired
+              description: New connections fail after its end date. Replace its file; no restart is needed.
+
+  - name: rejected file alerts unless it is corrected
+    interval: 1m
+    input_series:
+      - series: file_reload_failing{instance="a",setting="tls"}
+        values: 1x30
+      - series: file_reload_failing{instance="b",setting="tls"}
+        values: 1x2 0x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuartetFileReloadFailing
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, setting: tls }
+            exp_annotations:
+              summary: a rejects the changed file of tls
+              description: The previous contents stay in use until a restart. The log has the reason.

@@ -624,3 +624,38 @@ groups:
         annotations:
           summary: "The archive of the archiver at {{ $labels.instance }} has a new gap"
           description: The archiver takes a new base by itself. `quartet backup list` shows the times that cannot be restored.
+
+  - name: quartet-certificates
+    rules:
+      # An ACME client renews when a third of the lifetime is left. A CA with the role `other_ca` may be retired.
+      - alert: QuartetCertificateExpiring
+        expr: >
+          min without (setting) (
+            certificate_expiry_timestamp_seconds{role!="other_ca"} - time()
+            < clamp_max((certificate_expiry_timestamp_seconds - certificate_start_timestamp_seconds) / 5, 30 * 86400)
+          )
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The certificate {{ $labels.name }} at {{ $labels.instance }} expires soon"
+          description: Renew it. For an ACME certificate, the gateway's log shows why the renewal fails.
+
+      - alert: QuartetCertificateExpiryImminent
+        expr: >
+          min without (setting) (
+            certificate_expiry_timestamp_seconds{role!="other_ca"} - time()
+            < clamp_max((certificate_expiry_timestamp_seconds - certificate_start_timestamp_seconds) / 20, 3 * 86400)
+          )
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "The certificate {{ $labels.name }} at {{ $labels.instance }} is about to expire, or has expired"
+          description: New connections fail after its end date. Replace its file; no restart is needed.
+
+      - alert: QuartetFileReloadFailing
+        expr: file_reload_failing == 1
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} rejects the changed file of {{ $labels.setting }}"
+          description: The previous contents stay in use until a restart. The log has the reason.
