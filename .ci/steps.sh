@@ -27,7 +27,7 @@ suite_steps default
 step default test "$test_tools" "Rust tests, short fault runs, compatibility, the manual and the tutorial" scripts/test
 
 step full systemd "programs systemd" "The systemd units" scripts/check-systemd
-step full manifests "programs kubectl" "The Kubernetes manifests" scripts/check-kubernetes
+step full manifests "programs kubectl ip" "The Kubernetes manifests" scripts/check-kubernetes
 step full prometheus "programs prometheus" "Alert rules, scraping and the dashboard's queries" scripts/check-prometheus
 step full release-size "" "The budgets for the machine code of the installed programs" check_release_size
 step full packages "programs optional:gdb" "The tarball and the Debian packages" scripts/test-package --rows 100

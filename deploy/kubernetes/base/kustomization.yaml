@@ -1,5 +1,5 @@
 # Three coordinators, three brokers, three replica nodes and two gateways. Apply it through an overlay like ../example.
-# Create the Secret `quartet-tokens` first; see docs/operations/containers.md.
+# Create the Secret `quartet-tokens` first; see docs/reference/operations/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: quartet

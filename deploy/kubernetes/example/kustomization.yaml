@@ -1,4 +1,5 @@
-# Example overlay. Copy it and set the images, the storage class and the number of gateways.
+# Example overlay without TLS. For a new cluster, prefer ../secure-example.
+# Copy it and set the images, the storage class and the number of gateways.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: quartet

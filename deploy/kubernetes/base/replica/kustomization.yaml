@@ -1,5 +1,5 @@
 # Three replica nodes with manual failover. They need no other service.
-# Create the namespace and the Secret `quartet-tokens` first; see docs/operations/containers.md.
+# Create the namespace and the Secret `quartet-tokens` first; see docs/reference/operations/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: quartet

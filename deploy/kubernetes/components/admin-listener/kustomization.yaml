@@ -2,7 +2,7 @@
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
-  - target: { kind: Deployment, name: gateway }
+  - target: { kind: Deployment|StatefulSet, name: gateway }
     patch: |
       - { op: add, path: /spec/template/spec/containers/0/env/-, value: { name: QUARTET_ADMIN_LISTEN, value: "0.0.0.0:8081" } }
       - { op: add, path: /spec/template/spec/containers/0/ports/-, value: { name: admin, containerPort: 8081 } }

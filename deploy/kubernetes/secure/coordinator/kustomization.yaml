@@ -1,0 +1,11 @@
+# The coordinator service alone, with tokens and TLS.
+# Create the namespace and the Secret `quartet-secrets` first; see docs/operations/containers.md.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+namespace: quartet
+resources: [../../base/coordinator]
+components: [../secrets]
+configMapGenerator:
+  - name: quartet-coordinator
+    behavior: replace
+    files: [config.toml]
