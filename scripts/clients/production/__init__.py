@@ -1,0 +1,1 @@
+"""Runs the production page on hosts with a real systemd."""
