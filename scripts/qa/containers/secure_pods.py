@@ -80,7 +80,9 @@ class Pod:
         command = [f"quartet-{self.container['name']}", *map(expand, self.container["args"])]
         subprocess.run(["sh", "-ec", CONNECT_POD.format(name=self.name, address=self.address)], check=True)
         with Path(f"{self.name}.log").open("w") as log:
-            subprocess.Popen(["nsenter", f"--net=/run/netns/{self.name}", *command], env=variables, stdout=log, stderr=log)
+            subprocess.Popen(
+                ["nsenter", f"--net=/run/netns/{self.name}", *command], env=variables, stdout=log, stderr=log
+            )
 
     def probed_port(self) -> int:
         name = self.container["readinessProbe"]["httpGet"]["port"]
