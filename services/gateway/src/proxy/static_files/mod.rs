@@ -5,25 +5,28 @@
 //!
 //! **Invariant:** only a regular file whose resolved path is below the resolved root is served.
 
+mod version;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::gateway::latest::FilesSpec;
 use api::problem::Code;
 use chassis::problem::Problem;
-use http::header::{ALLOW, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE};
+use http::header::{ALLOW, CONTENT_TYPE, ETAG, LOCATION};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use tower::ServiceExt as _;
 use tower_http::services::ServeFile;
 
+use self::version::FileVersion;
 use super::built_in::is_read;
 use super::errors::ProxyResult;
 use super::prefix;
 use crate::gateway::Gateway;
 use crate::message::body::{BoxBody, boxed, full};
-use crate::message::headers::upgrade_of;
+use crate::message::headers::{text, upgrade_of};
 use crate::routing::table::Route;
 
 /// The file that a path stands for.
@@ -53,32 +56,44 @@ pub(super) async fn serve(
             let detail = "the route's files.root is missing or outside this gateway's file_roots";
             return Err(Problem::new(Code::Unavailable, detail));
         };
-        select(&root, &files, &path).ok_or_else(not_found)
+        let selection = select(&root, &files, &path).ok_or_else(not_found)?;
+        let (Selection::File(file) | Selection::Index(file)) = &selection;
+        let metadata = file.metadata().map_err(|_| not_found())?;
+        Ok((selection, FileVersion::new(&metadata)))
     });
-    let selection =
+    let (selection, version) =
         lookup.await.map_err(|_| Problem::new(Code::Internal, "the file lookup failed"))??;
     let needs_slash = !head.uri.path().ends_with('/') && !route.spec().exact_path;
     let file = match selection {
         Selection::Index(_) if needs_slash => return directory_redirect(gateway, head),
         Selection::Index(file) | Selection::File(file) => file,
     };
-    let mut headers = head.headers.clone();
-    // tower-http ignores `If-Range`, so a resumed download could mix two versions of a file.
-    if let Some(version) = head.headers.get(IF_RANGE) {
-        let current = send(&file, Method::HEAD, HeaderMap::new()).await;
-        if current.headers().get(LAST_MODIFIED) != Some(version) {
-            headers.remove(RANGE);
-        }
-    }
-    Ok(send(&file, head.method.clone(), headers).await)
+    let mut response = send(&file, &version, head).await;
+    response.headers_mut().insert(ETAG, text(&version.etag()));
+    Ok(response)
 }
 
-async fn send(file: &Path, method: Method, headers: HeaderMap) -> Response<BoxBody> {
+async fn send(file: &Path, version: &FileVersion, head: &Parts) -> Response<BoxBody> {
     let mut request = Request::new(());
-    *request.method_mut() = method;
-    *request.headers_mut() = headers;
-    let Ok(response) = ServeFile::new(file).oneshot(request).await;
+    *request.method_mut() = head.method.clone();
+    *request.headers_mut() = head.headers.clone();
+    if let Some(status) = version.evaluate(request.headers_mut()) {
+        let mut response = Response::new(full(""));
+        *response.status_mut() = status;
+        return response;
+    }
+    let Ok(mut response) = ServeFile::new(file).oneshot(request).await;
+    add_charset(response.headers_mut());
     response.map(boxed)
+}
+
+/// Declares text as UTF-8, which browsers do not assume.
+fn add_charset(headers: &mut HeaderMap) {
+    let Some(value) = headers.get_mut(CONTENT_TYPE) else { return };
+    let media_type = value.to_str().unwrap_or_default();
+    if media_type.starts_with("text/") {
+        *value = text(&format!("{media_type}; charset=utf-8"));
+    }
 }
 
 fn select(root: &Path, files: &FilesSpec, path: &str) -> Option<Selection> {
