@@ -137,7 +137,7 @@ fn route_of(request: &Sample, sources: &[&Routes]) -> Option<Destination> {
             if covers_host(host_of(spec), host) && spec.paths().any(covers_path) {
                 let mut spec = spec.clone();
                 // A loop that some clients leave through a further condition does not count.
-                if spec.has_upstream() {
+                if !is_redirect(&spec) {
                     spec.matches.headers.clear();
                     spec.matches.methods.clear();
                     spec.path_regex = None;
@@ -147,6 +147,11 @@ fn route_of(request: &Sample, sources: &[&Routes]) -> Option<Destination> {
         }
     }
     request.find(&compile(&candidates), "GET", &HeaderMap::new())
+}
+
+fn is_redirect(spec: &RouteSpec) -> bool {
+    let status = spec.respond.as_ref().and_then(|respond| respond.status);
+    spec.redirect.is_some() || matches!(status, Some(300..400))
 }
 
 #[cfg(test)]
@@ -196,6 +201,17 @@ mod tests {
                  routes.app = {{ match = {{ {exit} }}, service = 's' }}"
             );
             assert!(load(&text, Features::default()).is_ok(), "{exit}");
+        }
+    }
+
+    #[test]
+    fn redirect_that_ends_at_conditional_file_or_response_is_accepted() {
+        for target in ["files.root = '.'", "respond = {}"] {
+            let text = format!(
+                "routes.all = {{ match.path_prefix = '/', redirect.path_prefix = '/app' }}\n\
+                 routes.app = {{ match = {{ path_prefix = '/app', path_regex = 'html$' }}, {target} }}"
+            );
+            assert!(load(&text, Features::default()).is_ok(), "{target}");
         }
     }
 
