@@ -67,7 +67,7 @@ provide() {
         programs) export QUARTET_BIN="$bin" ;;
         given-build) [ -z "$built" ] || export QUARTET_BIN="$built" ;;
         etcd) debian_program etcd etcd-server ;;
-        chromium | debootstrap | faketime | gdb | git | haproxy | openssl | pebble | unbound) debian_program "$1" "$1" ;;
+        caddy | chromium | debootstrap | faketime | gdb | git | haproxy | openssl | pebble | unbound) debian_program "$1" "$1" ;;
         ip) debian_program ip iproute2 ;;
         nginx) debian_program nginx nginx-light ;;
         certutil) debian_program certutil libnss3-tools ;;
