@@ -63,6 +63,6 @@ def observe(case: Case, shape: str, tls: ssl.SSLContext) -> Observation:
     if response.status == 200:
         observed["content-length"] = response.headers.get("content-length", "")
         observed["last-modified"] = response.headers.get("last-modified", "")
-    if observed.get("content-type") == "application/problem+json":
+    if response.body and observed.get("content-type") == "application/problem+json":
         observed["body"] = json.loads(response.body)["code"]
     return {name: value for name, value in observed.items() if value}

@@ -11,11 +11,12 @@ from email.utils import parsedate_to_datetime
 from pathlib import Path
 
 from qa.launcher import find_program
-from qa.servers import environment, wait_until
+from qa.servers import environment, request, wait_until
 
 SOURCE = Path(__file__).parent
 LOOPBACK = "127.0.0.1"
 PORTS = {"http": 80, "https": 443}
+ADMIN_PORT = 8081
 MODIFIED = "Mon, 01 Jan 2024 00:00:00 GMT"
 FILES = {
     "private.html": "private",
@@ -30,7 +31,7 @@ FILES = {
 GATEWAY_SETTINGS = f"""
 listen = "{LOOPBACK}:80"
 extra_listen = ["https://{LOOPBACK}:443"]
-admin_listen = "{LOOPBACK}:8081"
+admin_listen = "http://{LOOPBACK}:{ADMIN_PORT}"
 data_dir = "data"
 routes_file = "routes.toml"
 """
@@ -71,10 +72,13 @@ class Servers:
         file.write_text("\n".join(part.read_text() for part in parts))
         return self.run_caddy(file, list(PORTS.values()))
 
-    def gateway(self, routes: str) -> AbstractContextManager[None]:
+    @contextmanager
+    def gateway(self, routes: str) -> Iterator[None]:
         (self.directory / "routes.toml").write_text(routes)
         (self.directory / "gateway.toml").write_text(GATEWAY_SETTINGS)
-        return self.run([find_program("gateway"), "--config=gateway.toml"], list(PORTS.values()))
+        with self.run([find_program("gateway"), "--config=gateway.toml"], [ADMIN_PORT, *PORTS.values()]):
+            wait_until("the gateway is ready", lambda: request(ADMIN_PORT, "GET", "/readyz").status == 200)
+            yield
 
     def run_caddy(self, file: Path, ports: Sequence[int]) -> AbstractContextManager[None]:
         return self.run(["caddy", "run", "--adapter=caddyfile", f"--config={file}"], ports)
