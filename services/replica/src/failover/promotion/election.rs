@@ -70,7 +70,9 @@ impl Promotion {
     fn has_primary(&self, statuses: &[MemberStatus]) -> bool {
         let followers = statuses.iter().filter(|status| status.follows).count();
         let majority = self.members.others().div_ceil(2) + 1;
-        statuses.iter().any(|status| status.leads || status.runs) || majority <= followers + 1
+        // Only a follower is evidence of a primary, which then counts towards the majority.
+        let is_followed = followers > 0 && followers + 1 >= majority;
+        is_followed || statuses.iter().any(|status| status.leads || status.runs)
     }
 
     /// Makes this node the primary of a group that has none.
