@@ -9,7 +9,7 @@ use broker_nats::NatsSettings;
 use broker_sqs::SqsSettings;
 use broker_streams::StreamsSettings;
 use chassis::auth::Rule;
-use chassis::config::{AuthSettings, BaseSettings, Listener, MovedModule};
+use chassis::config::{AuthSettings, BaseSettings, Listener, MemberList, MovedModule};
 use chassis::scrub::ScrubSettings;
 use chassis::{ServiceSettings, StartError, browser};
 use serde::{Deserialize, Serialize};
@@ -168,6 +168,10 @@ impl ServiceSettings for Settings {
         self.amqp.validate()?;
         self.nats.validate(&self.base)?;
         self.kafka.validate(&self.base.advertise)
+    }
+
+    fn member_list(&self) -> MemberList {
+        self.core().member_list()
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use chassis::auth::{Need, Rule, rule};
-use chassis::config::{AuthSettings, BaseSettings, Listener, peer_url_warnings};
+use chassis::config::{AuthSettings, BaseSettings, Listener, MemberList, peer_url_warnings};
 use chassis::scrub::ScrubSettings;
 use chassis::{ServiceSettings, StartError, browser};
 use client::TlsConfig;
@@ -270,6 +270,12 @@ impl ServiceSettings for Settings {
         rules.pages = &["/health"];
         rules.unsafe_reads = &["/v1/snapshot"];
         rules
+    }
+
+    fn member_list(&self) -> MemberList {
+        let members = &self.cluster.members;
+        let own = members.own_peer_url(&self.base.node);
+        MemberList::initial(INITIAL_PEERS, &members.initial_peer_urls(), own)
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -88,6 +88,13 @@ pub enum ConfigError {
 
 impl ConfigError {
     pub(super) fn unknown(key: String, origin: String, keys: &Keys) -> Self {
+        if key.split('.').next() == Some("cluster")
+            && keys.leaves().any(|leaf| leaf == "replication.group")
+        {
+            let message = "the replica service has no [cluster] table; name its cluster with \
+                           replication.group, and list its nodes in replication.members";
+            return Self::Rejected { key, origin, message: message.to_owned() };
+        }
         let meant = keys.nearest(&key).map(ToOwned::to_owned);
         Self::Unknown { key, origin, meant }
     }

@@ -36,6 +36,8 @@ mod show;
 mod sources;
 mod tls;
 
+#[doc(hidden)]
+pub use crate::review::{MemberList, ServiceToken};
 pub use crate::text_file::read_text;
 pub use address::resolve as resolve_address;
 pub use advertised::{advertised_address, is_local_only_url, peer_url_warnings};
@@ -160,6 +162,12 @@ pub trait ServiceSettings: Send + Sync + 'static {
     /// `check-config` report them.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// The configured members, which are compared with the listeners and certificates.
+    #[doc(hidden)]
+    fn member_list(&self) -> MemberList {
+        MemberList::default()
     }
 
     /// Checks the constraints that types cannot express. The error names the key and the remedy.

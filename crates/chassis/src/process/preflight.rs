@@ -29,12 +29,12 @@ pub(super) enum Target {
     OtherHost,
 }
 
-/// Returns the first problem. `service_files` is the result of the service's own `check_files`.
+/// Returns all problems. `service_files` is the result of the service's own `check_files`.
 pub(super) fn check(
     info: &ServiceInfo,
     service_files: Result<(), StartError>,
     target: Target,
-) -> Result<(), StartError> {
+) -> Vec<StartError> {
     let base = &info.base;
     let files = [
         Authenticator::open(&info.auth.tokens_file, info.rules, Clock::system())
@@ -49,27 +49,28 @@ pub(super) fn check(
         base.coordinator.check_files(),
         service_files,
     ];
+    let mut errors = Vec::new();
     for result in files {
         match result {
             Err(error) if target == Target::OtherHost && is_missing(&error) => {
                 telemetry::note!("quartet-{}: warning: {error}: not found", info.service);
             }
-            result => result?,
+            result => errors.extend(result.err()),
         }
     }
     if target == Target::OtherHost {
-        return Ok(());
+        return errors;
     }
     if !base.coordinator.endpoints.is_empty() {
-        base.check_registered_address().map_err(StartError::new)?;
+        errors.extend(base.check_registered_address().map_err(StartError::new).err());
     }
     let is_used = |endpoint: &&Endpoint| info.is_stateful || endpoint.purpose != Purpose::Peers;
-    info.endpoints.iter().filter(is_used).try_for_each(check_address)?;
+    errors.extend(info.endpoints.iter().filter(is_used).map(check_address).filter_map(Result::err));
     if info.is_stateful {
-        check_peer_address(base)?;
-        check_data_dir(&base.data_dir)?;
+        errors.extend(check_peer_address(base).err());
+        errors.extend(check_data_dir(&base.data_dir).err());
     }
-    Ok(())
+    errors
 }
 
 fn is_missing(error: &(dyn Error + 'static)) -> bool {

@@ -32,6 +32,7 @@ use crate::config::{
 };
 use crate::context::{Context, Service};
 use crate::problem::chain;
+use crate::review::Findings;
 use crate::server::{self, Sockets};
 use crate::start_error::StartError;
 use crate::write_batching;
@@ -131,7 +132,20 @@ where
             let mut suspect_settings = info.base.address_warnings(&info.endpoints);
             suspect_settings.extend(config::secrets_warnings(&effective));
             suspect_settings.extend(config.warnings());
-            Launch { info, environment, warnings, suspect_settings }
+            let members = config.member_list();
+            let findings = match &task {
+                Task::Healthcheck(_) => Findings::default(),
+                Task::CheckConfig(Target::OtherHost) => Findings::of_other_host(&info, &members),
+                _ => Findings::of_this_host(&info, &members, &effective),
+            };
+            suspect_settings.extend(findings.warnings);
+            Launch {
+                info,
+                environment,
+                warnings,
+                suspect_settings,
+                wrong_settings: findings.errors,
+            }
         }
         Err(error) => return report_error(C::SERVICE, &error, USAGE),
     };
@@ -175,6 +189,19 @@ fn report_error(service: &str, error: &(dyn std::error::Error + 'static), code: 
     ExitCode::from(code)
 }
 
+/// Merges errors into one, which [`report_error`] prints with a line for each.
+fn combine(service: &str, errors: &[StartError]) -> Result<(), StartError> {
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let mut lines = Vec::new();
+    for error in errors {
+        lines.push(chain(error));
+    }
+    lines.dedup();
+    Err(StartError::new(lines.join(&format!("\nquartet-{service}: "))))
+}
+
 fn print_warnings(service: &str, warnings: &[String]) {
     for warning in warnings {
         telemetry::note!("quartet-{service}: warning: ignoring {warning}");
@@ -211,6 +238,8 @@ struct Launch {
     warnings: Vec<String>,
     /// Warnings about settings that were corrected or are probably wrong.
     suspect_settings: Vec<String>,
+    /// Errors in settings with which the node starts, but cannot reach its cluster.
+    wrong_settings: Vec<String>,
 }
 
 impl Launch {
@@ -237,11 +266,13 @@ impl Launch {
         for warning in &self.suspect_settings {
             telemetry::note!("quartet-{}: warning: {warning}", self.info.service);
         }
-        let checked =
-            telemetry::check(&telemetry_settings(&self.info), &|name| self.otel_variable(name))
-                .map_err(StartError::from_error)
-                .and_then(|()| preflight::check(&self.info, service_files, target));
-        if let Err(error) = checked {
+        let mut errors = preflight::check(&self.info, service_files, target);
+        let settings = telemetry_settings(&self.info);
+        if let Err(error) = telemetry::check(&settings, &|name| self.otel_variable(name)) {
+            errors.push(StartError::from_error(error));
+        }
+        errors.extend(self.wrong_settings.iter().map(StartError::new));
+        if let Err(error) = combine(self.info.service, &errors) {
             return report_error(self.info.service, &error, USAGE);
         }
         print(&config::show(effective));
@@ -267,10 +298,14 @@ impl Launch {
         for warning in &self.suspect_settings {
             tracing::warn!(reason = %warning, "a setting is probably wrong");
         }
+        for error in &self.wrong_settings {
+            tracing::error!(reason = %error, "a setting is wrong");
+        }
         log_panics();
         open_files::raise_limit(self.info.base.limits.max_connections);
         register_process_metrics(&metrics, service, VERSION);
-        let checked = preflight::check(&self.info, service_files, Target::ThisHost);
+        let checked =
+            combine(service, &preflight::check(&self.info, service_files, Target::ThisHost));
         let outcome = checked.and_then(|()| runtime(&self.info)).and_then(|runtime| {
             let systemd = self.variable("NOTIFY_SOCKET");
             let process = Process { metrics, telemetry: &telemetry, systemd: systemd.as_deref() };

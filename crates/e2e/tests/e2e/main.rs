@@ -22,6 +22,7 @@ mod cluster;
 mod command_line;
 #[cfg(test)]
 mod config_files;
+mod config_mistakes;
 #[cfg(test)]
 mod conventions;
 #[cfg(test)]

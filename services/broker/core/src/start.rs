@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use chassis::config::{BaseSettings, peer_url_warnings};
+use chassis::config::{BaseSettings, MemberList, peer_url_warnings};
 use chassis::{Context, ServiceSettings, StartError};
 use futures_util::future::BoxFuture;
 use messaging::catalog::{self, BrokerRegistration};
@@ -39,6 +39,12 @@ impl ServiceSettings for Settings {
             self.base.check_initial_peer_urls(INITIAL_PEERS, &members.initial_peer_urls())?;
         }
         Ok(())
+    }
+
+    fn member_list(&self) -> MemberList {
+        let members = &self.cluster.members;
+        let own = members.own_peer_url(&self.base.node);
+        MemberList::initial(INITIAL_PEERS, &members.initial_peer_urls(), own)
     }
 
     fn warnings(&self) -> Vec<String> {

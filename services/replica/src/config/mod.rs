@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chassis::auth::Rule;
-use chassis::config::{AuthSettings, BaseSettings, CoordinatorSettings, Listener};
+use chassis::config::{AuthSettings, BaseSettings, CoordinatorSettings, Listener, MemberList};
 use chassis::scrub::ScrubSettings;
 use chassis::{ServiceSettings, StartError};
 use replication::slots::GroupTag;
@@ -379,6 +379,19 @@ impl ServiceSettings for Settings {
 
     fn listeners(&self) -> Vec<Listener> {
         self.redis.all_listeners().iter().map(|listener| listener.declaration()).collect()
+    }
+
+    fn member_list(&self) -> MemberList {
+        let members = &self.replication.members;
+        let own = members.iter().find(|member| member.name == self.base.node);
+        MemberList {
+            key: "replication.members",
+            peer_urls: members.iter().map(|member| member.peer_url.clone()).collect(),
+            own_peer_url: own.map(|member| member.peer_url.clone()),
+            own_client_url: own.map(|member| member.url.clone()),
+            is_initial: false,
+            needs_quorum: self.replication.elects(),
+        }
     }
 
     fn warnings(&self) -> Vec<String> {
