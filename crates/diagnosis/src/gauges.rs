@@ -2,7 +2,47 @@
 
 use erased::join_all;
 
-use crate::{Fetcher, Target};
+use crate::{Access, Fetcher, Target};
+
+/// One node's response to `GET /metrics`.
+pub(crate) struct Scrape {
+    pub(crate) target: Target,
+    /// The text, or the status of the error if there was a response.
+    pub(crate) metrics: Result<String, Option<u16>>,
+}
+
+impl Scrape {
+    /// Queries the nodes in rotation, and the gateway in use if no gateway is among them.
+    pub(crate) async fn fetch(
+        fetcher: &Fetcher,
+        targets: &[Target],
+        access: Access<'_>,
+    ) -> Vec<Self> {
+        let mut targets = targets.to_vec();
+        targets.retain(Target::is_in_rotation);
+        if let Access::Gateway(url) = access
+            && targets.iter().all(|target| target.service != "gateway")
+        {
+            targets.push(Target {
+                service: "gateway",
+                url: url.to_owned(),
+                name: None,
+                endpoint: None,
+            });
+        }
+        let mut requests = Vec::new();
+        for target in targets {
+            requests.push(async move {
+                let metrics = match fetcher.get(&target.url, "/metrics").await {
+                    Ok(reply) => Ok(String::from_utf8_lossy(&reply.body).into_owned()),
+                    Err(error) => Err(error.status.map(|status| status.as_u16())),
+                };
+                Self { target, metrics }
+            });
+        }
+        join_all(requests).await
+    }
+}
 
 /// The gauges of one coordinator, broker or replica node. A gauge that the node lacks is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,17 +60,16 @@ pub(crate) struct NodeGauges {
 
 impl NodeGauges {
     /// Returns the gauges of the nodes that respond.
-    pub(crate) async fn fetch(fetcher: &Fetcher, targets: &[Target]) -> Vec<Self> {
-        let mut requests = Vec::new();
-        for target in targets {
-            if target.service != "gateway" && target.is_in_rotation() {
-                requests.push(async move {
-                    let reply = fetcher.get(&target.url, "/metrics").await.ok()?;
-                    Some(Self::parse(target, &String::from_utf8_lossy(&reply.body)))
-                });
+    pub(crate) fn of(scrapes: &[Scrape]) -> Vec<Self> {
+        let mut nodes = Vec::new();
+        for Scrape { target, metrics } in scrapes {
+            if let Ok(metrics) = metrics
+                && target.service != "gateway"
+            {
+                nodes.push(Self::parse(target, metrics));
             }
         }
-        join_all(requests).await.into_iter().flatten().collect()
+        nodes
     }
 
     fn parse(target: &Target, metrics: &str) -> Self {

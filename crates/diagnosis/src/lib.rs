@@ -46,6 +46,7 @@ mod registry;
 mod survey;
 mod text;
 mod trace_export;
+mod unregistered;
 mod workload;
 
 pub use archives::{ArchiveReport, ArchiveState};

@@ -13,16 +13,16 @@ use serde::de::DeserializeOwned;
 
 use crate::checks::growth::{StoredData, check_growth};
 use crate::checks::{
-    conflicts, disks, gateway, instances, kafka, nodes, open_routes, queues, services,
+    conflicts, credentials, disks, gateway, instances, kafka, nodes, open_routes, queues, services,
     subscriptions, trace_export,
 };
-use crate::gauges::NodeGauges;
+use crate::gauges::{NodeGauges, Scrape};
 use crate::node::{Nodes, Target};
 use crate::optional::Omission;
 use crate::registry::UnhealthyServices;
 use crate::text::count;
 use crate::workload::{BrokerLists, Workload};
-use crate::{ArchiveReport, ExportTests, Fetcher, Finding, GatewayState, describe};
+use crate::{ArchiveReport, ExportTests, Fetcher, Finding, GatewayState, describe, unregistered};
 
 /// The coordinator's cluster status through the gateway. etcd does not serve it.
 const COORDINATOR_CLUSTER: &str = "/coordinator/v1/cluster";
@@ -53,6 +53,7 @@ pub struct Survey {
     workload: Workload,
     unhealthy_services: UnhealthyServices,
     gauges: Vec<NodeGauges>,
+    credential_findings: Vec<Finding>,
     /// The start of the survey.
     now: SystemTime,
     storage_limits: Queried<broker::StorageLimitList>,
@@ -90,12 +91,6 @@ impl Survey {
             );
             (Some(lists), Some(storage_limits))
         };
-        let registry = async {
-            match base_url(fetcher, access, &targets, "coordinator").await {
-                Some(base) => UnhealthyServices::fetch(&list_fetcher, &base).await,
-                None => UnhealthyServices::default(),
-            }
-        };
         let digests = async {
             let base = base_url(fetcher, access, &targets, "replica").await;
             query(fetcher, base, "/v1/replication/verify").await
@@ -105,7 +100,7 @@ impl Survey {
             (coordinator, broker),
             (lists, storage_limits),
             unhealthy_services,
-            gauges,
+            scrapes,
             digests,
             unauthenticated,
             archives,
@@ -113,12 +108,15 @@ impl Survey {
             Nodes::fetch(fetcher, targets.clone()),
             Box::pin(clusters(fetcher, access, &targets)),
             Box::pin(lists),
-            Box::pin(registry),
-            Box::pin(NodeGauges::fetch(fetcher, &targets)),
+            Box::pin(registry(fetcher, &list_fetcher, access, &targets)),
+            Box::pin(Scrape::fetch(fetcher, &targets, access)),
             Box::pin(digests),
             unauthenticated(fetcher, &targets),
             Box::pin(ArchiveReport::fetch(fetcher, &targets)),
         );
+        let mut credential_findings = credentials::check_credentials(&scrapes, now);
+        let unlisted = unregistered::brokers(fetcher, response(&broker), &targets);
+        credential_findings.extend(Box::pin(unlisted).await);
         let (queues, topics, workload) = match lists {
             Some(lists) => (Some(lists.queues), Some(lists.topics), lists.workload),
             None => (None, None, Workload::default()),
@@ -130,7 +128,8 @@ impl Survey {
             topics,
             workload,
             unhealthy_services,
-            gauges,
+            gauges: NodeGauges::of(&scrapes),
+            credential_findings,
             now,
             storage_limits,
             coordinator,
@@ -190,6 +189,7 @@ impl Survey {
         findings.extend(self.query_failure("/broker/v1/topics", &self.topics));
         findings.extend(self.workload_findings());
         findings.extend(instances::check_instances(&self.unhealthy_services));
+        findings.extend_from_slice(&self.credential_findings);
         findings.extend(disks::check_disks(&self.gauges));
 
         let endpoints = reports.reports.iter().filter(|report| report.target.endpoint.is_some());
@@ -341,6 +341,18 @@ async fn clusters(
         query(fetcher, Some(format!("{url}/coordinator")), "/v1/cluster"),
         query(fetcher, Some(format!("{url}/broker")), "/v1/cluster"),
     )
+}
+
+async fn registry(
+    fetcher: &Fetcher,
+    list_fetcher: &Fetcher,
+    access: Access<'_>,
+    targets: &[Target],
+) -> UnhealthyServices {
+    match base_url(fetcher, access, targets, "coordinator").await {
+        Some(base) => UnhealthyServices::fetch(list_fetcher, &base).await,
+        None => UnhealthyServices::default(),
+    }
 }
 
 async fn base_url(

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use api::coordinator::InstanceValue;
-use client::etcd::{Credentials, Etcd, Registration, RegistrationConfig};
+use client::etcd::{Credentials, Etcd, Registration, RegistrationConfig, RegistrationState};
 use client::{TlsConfig, Url};
 use http::HeaderValue;
 use runtime::Spawn as _;
@@ -63,6 +63,7 @@ pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registra
         Registration::start(etcd, config, tasks, stop)
     };
     report_rejection(&registration, context);
+    report_failure(&registration, context);
     let withdraw = withdraw_while_stalled(registration.clone(), context.progress().clone());
     tasks.spawn_until("registration_withdrawal", context.draining.clone(), withdraw);
     Ok(Some(registration))
@@ -75,6 +76,18 @@ async fn withdraw_while_stalled(registration: Registration, progress: Progress) 
         progress.recovered().await;
         registration.set_withdrawn(false);
     }
+}
+
+/// Reports why the node is not registered, unless [`report_rejection`] does.
+fn report_failure(registration: &Registration, context: &Context<ServiceInfo>) {
+    let state = registration.state();
+    let rejection = registration.rejection();
+    context.health.transient_notice("unregistered", move || match &*state.borrow() {
+        RegistrationState::Pending { error: Some(error) } if rejection.borrow().is_none() => {
+            Err(format!("not registered in the coordinator: {error}"))
+        }
+        _ => Ok(()),
+    });
 }
 
 fn report_rejection(registration: &Registration, context: &Context<ServiceInfo>) {

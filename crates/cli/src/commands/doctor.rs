@@ -17,15 +17,16 @@ use crate::http::HttpError;
 use crate::output::{Output, Table, count, note, say};
 
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
-    let services = session.endpoints.identified_services();
-    let mut surveys = Vec::new();
-    if services.is_empty() || services.contains(&Service::Gateway) {
-        surveys.push(Box::pin(survey_cluster(session)).await?);
-    } else {
-        for service in services {
-            surveys.push(Box::pin(survey_service(session, service)).await?);
+    let surveys = match Box::pin(collect(session)).await {
+        Ok(surveys) => surveys,
+        Err(error) => {
+            let findings = Box::pin(startup_findings(session)).await;
+            if !findings.is_empty() {
+                report(session.output, &findings)?;
+            }
+            return Err(error);
         }
-    }
+    };
     let findings: Vec<Finding> = surveys.iter().flat_map(Survey::findings).collect();
     report(session.output, &findings)?;
     if session.output != Output::Json {
@@ -40,6 +41,40 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         0 => Ok(()),
         errors => bail!("found {}", count(errors as u64, "error")),
     }
+}
+
+async fn collect(session: &Session) -> anyhow::Result<Vec<Survey>> {
+    let services = session.endpoints.identified_services();
+    let mut surveys = Vec::new();
+    if services.is_empty() || services.contains(&Service::Gateway) {
+        surveys.push(Box::pin(survey_cluster(session)).await?);
+    } else {
+        for service in services {
+            surveys.push(Box::pin(survey_service(session, service)).await?);
+        }
+    }
+    Ok(surveys)
+}
+
+/// Returns the failed readiness checks of the endpoints. A node serves these while it is starting.
+async fn startup_findings(session: &Session) -> Vec<Finding> {
+    let fetcher = session.http.fetcher();
+    let urls = session.endpoints.urls();
+    let reports = join_all(urls.iter().map(|url| Readiness::fetch(&fetcher, url))).await;
+    let mut findings = Vec::new();
+    for (url, readiness) in urls.iter().zip(reports) {
+        for check in readiness.unwrap_or_default().checks {
+            if !check.ok && !check.notice && check.name != "accepting" {
+                let problem =
+                    format!("{url}, {}: {}", check.name, check.reason.unwrap_or_default());
+                findings.push(Finding::error(
+                    problem,
+                    "Fix the reported cause; the node's log has details.",
+                ));
+            }
+        }
+    }
+    findings
 }
 
 /// Surveys all services through the gateway.

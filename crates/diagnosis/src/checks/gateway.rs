@@ -46,8 +46,12 @@ pub(crate) fn check_upstreams(list: &UpstreamList, nodes: &Nodes) -> Vec<Finding
     });
     let finding = |endpoint: &EndpointView| {
         let reason = endpoint.last_failure.as_deref().unwrap_or("requests failed");
-        let restart = "Start that node, or check its log. Traffic resumes automatically.";
-        let remedy = conflict_kind(reason).map_or(restart, |kind| kind.remedy());
+        let general = if reason.contains("TLS") || reason.contains("certificate") {
+            "Check pool.ca_file in the gateway, and run `check-config` on that node."
+        } else {
+            "Start that node, or check its log and its advertised address. Traffic resumes automatically."
+        };
+        let remedy = conflict_kind(reason).map_or(general, |kind| kind.remedy());
         Finding::error(format!("the gateway ejected {}: {reason}", endpoint.endpoint), remedy)
     };
     let obsolete = former.iter().map(|url| {

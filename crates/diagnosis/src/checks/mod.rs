@@ -3,6 +3,7 @@
 mod archiver;
 mod backlog;
 pub(crate) mod conflicts;
+pub(crate) mod credentials;
 pub(crate) mod disks;
 pub(crate) mod gateway;
 mod groups;

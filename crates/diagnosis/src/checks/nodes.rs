@@ -66,7 +66,8 @@ fn check_gateway(readiness: &Readiness) -> Option<Finding> {
 fn check_unlisted_gateway(readiness: &Readiness) -> Vec<Finding> {
     let mut checks = readiness.checks.clone();
     checks.retain(|check| {
-        ["datacenters", "definitions", "jwks", "routes_file"].contains(&&*check.name)
+        ["datacenters", "definitions", "jwks", "routes_file", "service_token", "unregistered"]
+            .contains(&&*check.name)
     });
     check_readiness("gateway", &Readiness { checks }, &[])
 }
@@ -137,6 +138,10 @@ fn remedy(check: &str) -> &'static str {
              This warning ends 5 minutes after the last deleted message."
         }
         "routes_file" => "Correct the file; the gateway's log has the error. It reloads by itself.",
+        "service_token" => {
+            "Give service_token_file a token that the brokers know, with the role `admin` for `quartet.rpc`."
+        }
+        crate::unregistered::CHECK => crate::unregistered::REMEDY,
         "slow_subscribers" => {
             "The broker's log has the name and address of a NATS subscriber. Share the subscriber's \
              work in a queue group, raise live.max_pending_bytes, or let it read a topic. \

@@ -29,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PUBLISHED_MAX: usize = 64;
 /// Interval at which unreachable members are logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
+const AWAITED: &str = "all initial members of the cluster";
 
 /// A permanent failure to bootstrap a group.
 #[derive(Debug, thiserror::Error)]
@@ -87,11 +88,26 @@ impl Groups {
         backup_digest: Option<&str>,
         initial_peers: &BTreeMap<String, String>,
     ) -> Result<Membership, BootstrapError> {
+        self.bootstrap_reporting(group, own, backup_digest, initial_peers, |_| ()).await
+    }
+
+    /// Like [`Self::bootstrap_membership`]. `on_wait` receives the reason for the delay when it changes.
+    pub(crate) async fn bootstrap_reporting(
+        &self,
+        group: GroupId,
+        own: &MemberInfo,
+        backup_digest: Option<&str>,
+        initial_peers: &BTreeMap<String, String>,
+        mut on_wait: impl FnMut(&str),
+    ) -> Result<Membership, BootstrapError> {
+        let mut reported = AWAITED.to_owned();
+        on_wait(&reported);
         let own = &self.with_version(own.clone());
         let mut published: BTreeMap<String, Membership> = BTreeMap::new();
         let mut log_at = Instant::now() + LOG_INTERVAL;
         loop {
             let should_log = log_at <= Instant::now();
+            let mut reason = AWAITED.to_owned();
             let mut discovered = BTreeMap::from([(self.node(), own.clone())]);
             let mut descriptors = Vec::with_capacity(initial_peers.len());
             for (name, url) in initial_peers.iter().filter(|(name, _)| **name != own.name) {
@@ -106,6 +122,9 @@ impl Groups {
                     }
                     Err(error) if should_log => {
                         tracing::info!(%name, %url, %error, "waiting for an initial member");
+                        if error.is_misconfiguration() {
+                            reason = format!("{reason}; member {name}: {error}");
+                        }
                     }
                     Err(_) => {}
                 }
@@ -127,6 +146,10 @@ impl Groups {
                 self.publish_bootstrap_digest(digest).await;
             }
             if should_log {
+                if reason != reported {
+                    on_wait(&reason);
+                    reported = reason;
+                }
                 log_at = Instant::now() + LOG_INTERVAL;
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -21,6 +21,8 @@ use crate::membership::{MemberRequest, address, info_of};
 use crate::startup::Startup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between two searches for members whose TLS settings or cluster token differ.
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A member whose configured peer URL differs from the stored one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +54,8 @@ impl Startup {
     /// until the group stops.
     ///
     /// `report` is called whenever the differences between the configured and the stored peer URLs
-    /// change, with their description or with `Ok` once there are none.
+    /// change, with their description or with `Ok` once there are none. The description also names the
+    /// members whose TLS settings or cluster token differ.
     pub fn monitor_addresses<R>(
         &self,
         groups: &Groups,
@@ -68,15 +71,25 @@ impl Startup {
             AddressMonitor { startup, groups, has_moved: None, last_error: String::new() };
         async move {
             let mut reported = Vec::new();
+            let mut rejections = Vec::new();
+            let mut diagnose_at = tokio::time::Instant::now() + DIAGNOSIS_INTERVAL;
             while let Ok(status) = members.status().await {
                 let mismatches = monitor.mismatches(&status.membership);
                 if mismatches != reported {
                     log_changes(&reported, &mismatches);
-                    report(describe(&mismatches));
+                    report(describe(&mismatches, &rejections));
                     reported = mismatches;
                 }
                 monitor.locate_members(&status.membership).await;
                 monitor.commit_own_url(&status, &reported).await;
+                if tokio::time::Instant::now() >= diagnose_at {
+                    let current = monitor.rejections(&status.membership).await;
+                    if current != rejections {
+                        report(describe(&reported, &current));
+                        rejections = current;
+                    }
+                    diagnose_at = tokio::time::Instant::now() + DIAGNOSIS_INTERVAL;
+                }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -140,6 +153,21 @@ impl AddressMonitor {
         join_all(searches).await;
     }
 
+    /// Describes the members that run, but to which a setting prevents a connection.
+    #[boxed]
+    async fn rejections(&self, membership: &Membership) -> Vec<String> {
+        let transport = self.groups.transport();
+        let unconnected =
+            membership.members().into_iter().filter(|node| !transport.is_connected(*node));
+        let probes = unconnected.map(|node| async move {
+            let url = transport.dialed_url(node)?;
+            let error = transport.identify(&url).await.err()?;
+            let name = info_of(membership, node).name;
+            error.is_misconfiguration().then(|| format!("member {name}: {error}"))
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
     async fn reaches(&self, url: &str, node: NodeId) -> bool {
         let identity = self.groups.transport().identify(url).await;
         identity.is_ok_and(|descriptor| descriptor.node() == Some(node))
@@ -199,9 +227,9 @@ fn log_changes(before: &[Mismatch], after: &[Mismatch]) {
     }
 }
 
-fn describe(mismatches: &[Mismatch]) -> Result<(), String> {
+fn describe(mismatches: &[Mismatch], rejections: &[String]) -> Result<(), String> {
     if mismatches.is_empty() {
-        return Ok(());
+        return if rejections.is_empty() { Ok(()) } else { Err(rejections.join("; ")) };
     }
     let list: Vec<String> = mismatches.iter().map(Mismatch::to_string).collect();
     Err(format!(

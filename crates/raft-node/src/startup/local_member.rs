@@ -82,7 +82,7 @@ impl LocalMember {
         &self,
         mut on_wait: impl FnMut(&str),
     ) -> Result<InitialMembership, LocalMemberError> {
-        let initial = self.startup.initial_membership(&self.groups, &mut on_wait).await?;
+        let initial = self.startup.initial_membership_reporting(&self.groups, &mut on_wait).await?;
         self.data_dir.verify(&initial, on_wait).await?;
         Ok(initial)
     }

@@ -216,6 +216,21 @@ impl Startup {
         groups: &Groups,
         on_wait: impl FnOnce(&str),
     ) -> Result<InitialMembership, StartupError> {
+        let mut on_wait = Some(on_wait);
+        let report_first = move |reason: &str| {
+            if let Some(on_wait) = on_wait.take() {
+                on_wait(reason);
+            }
+        };
+        self.initial_membership_reporting(groups, report_first).await
+    }
+
+    /// Like [`Self::initial_membership`], and reports every change of the reason for the delay.
+    async fn initial_membership_reporting(
+        &self,
+        groups: &Groups,
+        on_wait: impl FnMut(&str),
+    ) -> Result<InitialMembership, StartupError> {
         if let Some(staged) = &self.staged {
             return self.restore_backup(groups, staged, on_wait).await;
         }
@@ -262,7 +277,7 @@ impl Startup {
         &self,
         groups: &Groups,
         staged: &StagedRestore,
-        on_wait: impl FnOnce(&str),
+        on_wait: impl FnMut(&str),
     ) -> Result<InitialMembership, StartupError> {
         let members = match groups.has(self.group) {
             // The process crashed after it initialized the group, before it deleted the staged
@@ -278,11 +293,10 @@ impl Startup {
         &self,
         groups: &Groups,
         initial_peers: &BTreeMap<String, String>,
-        on_wait: impl FnOnce(&str),
+        on_wait: impl FnMut(&str),
     ) -> Result<Membership, BootstrapError> {
-        on_wait("all initial members of the cluster");
         let digest = self.staged.as_ref().map(|staged| staged.digest.as_str());
-        groups.bootstrap_membership(self.group, &self.own, digest, initial_peers).await
+        groups.bootstrap_reporting(self.group, &self.own, digest, initial_peers, on_wait).await
     }
 
     /// Spawns membership maintenance, which runs until `stop`. The returned channel resolves if

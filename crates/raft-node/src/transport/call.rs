@@ -40,6 +40,12 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
+    /// Returns true if the peer runs, but the TLS settings or cluster tokens of the two nodes differ.
+    pub(crate) fn is_misconfiguration(&self) -> bool {
+        matches!(self, Self::NotSent(LinkError::Dial(DialError::Tls(_))))
+            || self.status() == Some(StatusCode::CONFLICT)
+    }
+
     /// The status with which the peer rejected the request, if it did.
     pub(crate) fn status(&self) -> Option<StatusCode> {
         match self {

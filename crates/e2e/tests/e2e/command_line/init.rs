@@ -10,6 +10,9 @@ use super::ports::Reservation;
 
 const SERVICES: [&str; 4] = ["coordinator", "broker", "replica", "gateway"];
 const HOSTS: [&str; 3] = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+/// Gives the last host the secrets of another cluster.
+const OTHER_CA: &str =
+    "quartet init --out other --hosts 127.0.0.3 && cp other/*/secrets/* out/127.0.0.3/secrets";
 
 struct Deployment {
     processes: Vec<Process>,
@@ -18,15 +21,21 @@ struct Deployment {
 }
 
 impl Deployment {
-    fn start(hosts: &[&str], services: &[&str]) -> Self {
+    /// Writes the files without starting a node.
+    fn new(hosts: &[&str], services: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut deployment = Self { processes: Vec::new(), directory, ports: Reservation::new() };
+        let deployment = Self { processes: Vec::new(), directory, ports: Reservation::new() };
         deployment.ok(&format!(
             "quartet init --out out --hosts {} --only {} --port-offset {}",
             hosts.join(","),
             services.join(","),
             deployment.ports.offset
         ));
+        deployment
+    }
+
+    fn start(hosts: &[&str], services: &[&str]) -> Self {
+        let mut deployment = Self::new(hosts, services);
         for host in hosts {
             deployment.start_host(host, services);
         }
@@ -90,6 +99,51 @@ fn three_hosts_serve_administrator_and_reject_anonymous_client() {
             "openssl verify -x509_strict -purpose {purpose} -CAfile out/admin/ca.pem \
              out/*/secrets/node.pem"
         ));
+    }
+}
+
+#[test]
+fn single_replica_with_manual_failover_becomes_primary() {
+    let mut cluster = Deployment::new(&HOSTS[..1], &["replica"]);
+    cluster.ok("sed -i s/static/manual/ out/*/replica.toml && grep manual out/*/replica.toml");
+    cluster.start_host(HOSTS[0], &["replica"]);
+    cluster.until("quartet kv --store replica put a b");
+}
+
+#[test]
+fn doctor_names_setting_that_isolates_member() {
+    let mistakes = [
+        ("sed -i 's/^token = ./&x/' out/127.0.0.3/broker.toml", "compare cluster.token"),
+        (OTHER_CA, "compare the peer_tls"),
+    ];
+    for (mistake, cause) in mistakes {
+        let mut cluster = Deployment::new(&HOSTS, &["broker"]);
+        cluster.ok(mistake);
+        for host in HOSTS {
+            cluster.start_host(host, &["broker"]);
+        }
+        cluster.until(&format!("quartet --output json doctor | grep '{cause}'"));
+    }
+}
+
+#[test]
+fn doctor_names_running_member_with_other_ca() {
+    let mut cluster = Deployment::start(&HOSTS, &["broker"]);
+    cluster.processes.pop();
+    cluster.ok(OTHER_CA);
+    cluster.start_host(HOSTS[2], &["broker"]);
+    cluster.until("quartet --output json doctor | grep 'broker-3: TLS handshake failed'");
+}
+
+#[test]
+fn doctor_reports_rejected_tokens_and_failing_reload() {
+    let cluster = Deployment::start(&HOSTS, &SERVICES);
+    cluster.ok(
+        "for file in out/*/secrets/gateway.token; do cp out/*.1/secrets/archive.token $file; done",
+    );
+    cluster.ok("cd out/127.0.0.3/secrets; echo wrong > node.pem; cp archive.token services.token");
+    for cause in ["cannot reload", "not registered in", "service_token"] {
+        cluster.until(&format!("quartet --output json doctor | grep '{cause}'"));
     }
 }
 

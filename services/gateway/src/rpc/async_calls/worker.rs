@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::broker::Delivery;
@@ -52,6 +53,8 @@ const UNVERIFIED: &str = "the gateway cannot verify the caller of this call, bec
 
 /// The task that consumes the call and callback queues.
 pub(crate) struct Worker {
+    /// The broker has denied the latest poll for calls.
+    pub(crate) is_token_rejected: Arc<AtomicBool>,
     pub(crate) async_calls: AsyncCalls,
     pub(crate) clock: Clock,
     pub(crate) budget: chassis::budget::Budget,
@@ -74,7 +77,13 @@ impl Worker {
             let first =
                 permits.clone().acquire_owned().await.expect("the semaphore is never closed");
             let max = 1 + permits.available_permits();
-            match self.async_calls.broker.receive(queue, max).await {
+            let received = self.async_calls.broker.receive(queue, max).await;
+            if queue == CALLS {
+                let code = received.as_ref().err().map(Problem::code);
+                let is_denied = matches!(code, Some(Code::Unauthenticated | Code::Forbidden));
+                self.is_token_rejected.store(is_denied, Ordering::Relaxed);
+            }
+            match received {
                 Ok(Some(deliveries)) => {
                     let mut first = Some(first);
                     for delivery in deliveries {
