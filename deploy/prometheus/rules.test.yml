@@ -1300,6 +1300,22 @@ tests:
               summary: The certificate root at a is about to expire, or has expired
               description: New connections fail after its end date. Replace its file; no restart is needed.
 
+  - name: site without certificate alerts unless its order completes
+    interval: 1m
+    input_series:
+      - series: gateway_acme_hosts{instance="a",state="missing"}
+        values: 1x30
+      - series: gateway_acme_hosts{instance="b",state="missing"}
+        values: 1x5 0x25
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuartetSiteWithoutCertificate
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a, state: missing }
+            exp_annotations:
+              summary: A site at a has no valid certificate
+              description: Run `quartet site ls`, then `quartet site show HOST` for the cause. Check the DNS record and port 80.
+
   - name: rejected file alerts unless it is corrected
     interval: 1m
     input_series:

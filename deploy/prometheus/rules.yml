@@ -652,6 +652,14 @@ groups:
           summary: "The certificate {{ $labels.name }} at {{ $labels.instance }} is about to expire, or has expired"
           description: New connections fail after its end date. Replace its file; no restart is needed.
 
+      - alert: QuartetSiteWithoutCertificate
+        expr: gateway_acme_hosts{state="missing"} > 0
+        for: 15m
+        labels: { severity: page }
+        annotations:
+          summary: "A site at {{ $labels.instance }} has no valid certificate"
+          description: Run `quartet site ls`, then `quartet site show HOST` for the cause. Check the DNS record and port 80.
+
       - alert: QuartetFileReloadFailing
         expr: file_reload_failing == 1
         for: 10m

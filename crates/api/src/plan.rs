@@ -46,6 +46,8 @@ pub enum ResourceKind {
     /// The capture of a queue. Its name is that of the queue.
     #[serde(rename = "queue-capture")]
     QueueCapture,
+    /// A site of the gateway. Its name is its host.
+    Site,
 }
 
 /// The `PUT` requests to check.

@@ -37,6 +37,7 @@ use crate::rate_limit::RateLimits;
 use crate::raw_handler::{RawConnection, RawHandler, RawStream, StreamServer};
 use crate::server::registration::read_bearer;
 use crate::start_error::StartError;
+use crate::virtual_hosts::{ClientListener, HostsSlot, VirtualHosts};
 
 /// The settings and shared facilities that a service's start function receives.
 #[derive(Clone, Debug)]
@@ -324,6 +325,9 @@ pub struct Listeners {
     raw_handlers: Mutex<BTreeMap<&'static str, RawHandler>>,
     connection_logs: Mutex<ConnectionLogs>,
     pub(crate) own_authentication: Arc<OnceLock<Arc<AtomicBool>>>,
+    pub(crate) hosts: HostsSlot,
+    /// The public scheme of `listen` is `https`.
+    pub(crate) is_public_https: Arc<AtomicBool>,
 }
 
 impl Listeners {
@@ -337,6 +341,8 @@ impl Listeners {
             raw_handlers: Mutex::default(),
             connection_logs: Mutex::new(ConnectionLogs::new(metrics)),
             own_authentication: Arc::default(),
+            hosts: Arc::default(),
+            is_public_https: Arc::default(),
         }
     }
 
@@ -424,6 +430,31 @@ impl Listeners {
     pub fn client_addresses(&self) -> Vec<SocketAddr> {
         let clients = self.endpoints.iter().filter(|endpoint| endpoint.purpose == Purpose::Clients);
         clients.map(|endpoint| endpoint.address).collect()
+    }
+
+    /// Describes the bound addresses of the client listener.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_listeners(&self) -> Vec<ClientListener> {
+        self.endpoints.iter().filter_map(Endpoint::client_listener).collect()
+    }
+
+    /// Declares that a load balancer terminates TLS in front of `listen`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn set_public_https(&self) {
+        self.is_public_https.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Sets the source of the hosts' certificates. Only the first call has an effect.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn serve_certificates(&self, hosts: Arc<dyn VirtualHosts>) {
+        let _ = self.hosts.set(hosts);
     }
 
     pub(crate) fn take_router(&self, name: &str) -> Router {

@@ -32,7 +32,7 @@ pub fn peer_address(extensions: &http::Extensions) -> Option<SocketAddr> {
     extensions.get::<RequestInfo>().map(|info| info.address)
 }
 
-/// Returns true if a request arrived over TLS.
+/// Returns true if a request arrived over TLS, or on a listener whose public scheme is `https`.
 #[must_use]
 pub fn is_secure(extensions: &http::Extensions) -> bool {
     extensions.get::<RequestInfo>().is_some_and(|info| info.is_secure)

@@ -19,7 +19,7 @@ use crate::commands::definitions::apply::ApplyArgs;
 use crate::commands::definitions::export::ExportArgs;
 use crate::commands::election::ElectionCommand;
 use crate::commands::exchange::ExchangeCommand;
-use crate::commands::gateway::{MethodCommand, RouteCommand};
+use crate::commands::gateway::{MethodCommand, RouteCommand, SiteCommand};
 use crate::commands::kv::KvArgs;
 use crate::commands::lease::LeaseCommand;
 use crate::commands::live::LiveCommand;
@@ -249,6 +249,9 @@ pub(crate) enum Command {
     /// Manage the gateway's routes.
     #[command(subcommand)]
     Route(RouteCommand),
+    /// Manage the certificates, HTTPS redirects and headers of hosts.
+    #[command(subcommand)]
+    Site(SiteCommand),
     /// Print the definitions of all resources as TOML or JSON.
     ///
     /// These are the queues, topics, exchanges, subscriptions, storage limits, routes and methods.

@@ -69,6 +69,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Rpc(args) => rpc::run(&session()?, args).await,
         Command::Method(command) => gateway::method(&session()?, command).await,
         Command::Route(command) => gateway::route(&session()?, command).await,
+        Command::Site(command) => gateway::site(&session()?, command).await,
         Command::Export(args) => export::run(&session()?, args).await,
         Command::Apply(args) => apply::run(&session()?, args).await,
         Command::Api(args) => raw_request::run(&session()?, args).await,

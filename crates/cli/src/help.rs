@@ -32,7 +32,10 @@ const GROUPS: [Group; 7] = [
         heading: "Key-value and coordination commands",
         commands: &["kv", "lease", "lock", "election", "service"],
     },
-    Group { heading: "Gateway commands", commands: &["route", "method", "rpc", "upstreams"] },
+    Group {
+        heading: "Gateway commands",
+        commands: &["route", "site", "method", "rpc", "upstreams"],
+    },
     Group { heading: "Monitoring commands", commands: &["doctor", "top", "trace", "availability"] },
     Group {
         heading: "Administration commands",

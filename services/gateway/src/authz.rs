@@ -5,7 +5,7 @@
 
 use api::auth::Role::{Admin, Read};
 use api::gateway::{
-    AVAILABILITY, METHOD, METHODS, ROUTE, ROUTES, RPC, RPC_CALL, SERVICES, UPSTREAMS,
+    AVAILABILITY, METHOD, METHODS, ROUTE, ROUTES, RPC, RPC_CALL, SERVICES, SITE, SITES, UPSTREAMS,
 };
 use chassis::auth::Need::{All, Known, Open};
 use chassis::auth::{Rule, rule};
@@ -27,6 +27,8 @@ pub(crate) const RULES: &[Rule] = &[
     rule(METHOD, All(Read), All(Admin)),
     rule(ROUTES, All(Read), All(Admin)),
     rule(ROUTE, All(Read), All(Admin)),
+    rule(SITES, All(Read), All(Admin)),
+    rule(SITE, All(Read), All(Admin)),
     rule(api::plan::PLAN, All(Admin), All(Admin)),
     rule(UPSTREAMS, All(Read), All(Read)),
     rule(AVAILABILITY, All(Read), All(Read)),

@@ -38,6 +38,10 @@ pub const METHOD: &str = "/v1/methods/{name}";
 pub const ROUTES: &str = "/v1/routes";
 /// One user route.
 pub const ROUTE: &str = "/v1/routes/{name}";
+/// All sites.
+pub const SITES: &str = "/v1/sites";
+/// One site.
+pub const SITE: &str = "/v1/sites/{host}";
 /// Lists all upstream endpoints with their health.
 pub const UPSTREAMS: &str = "/v1/upstreams";
 /// Reports the availability of each service.
@@ -49,6 +53,8 @@ pub const SERVICES: &str = "/v1/services";
 pub const METHOD_KEYS: &str = "quartet/methods/";
 /// Coordinator key prefix of user routes.
 pub const ROUTE_KEYS: &str = "quartet/routes/";
+/// Coordinator key prefix of sites.
+pub const SITE_KEYS: &str = "quartet/sites/";
 /// Coordinator key prefix under which each gateway publishes its demand for shared rate limits.
 pub const WANT_KEYS: &str = "quartet/wants/";
 /// Coordinator key prefix of service instances. `<service>/<instance>` follows it.

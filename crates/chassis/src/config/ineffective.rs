@@ -44,7 +44,8 @@ pub(crate) fn setting_warnings<C: Schema>(config: &C, effective: &[Setting]) -> 
     if C::SERVICE != "broker" {
         ineffective.push(IneffectiveSetting::new("telemetry.messaging", "outside the broker"));
     }
-    if !config.base().tls.is_on() {
+    let listeners = config.base().client_listeners(&config.listeners());
+    if !config.base().tls.is_on() && !listeners.iter().any(|listener| listener.is_tls) {
         ineffective.push(IneffectiveSetting::new("tls", "without tls.certificate_file"));
     }
     if config.base().peer_tls.certificate_file.is_empty() {

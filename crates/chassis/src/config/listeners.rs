@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use super::{BaseSettings, address};
+use crate::virtual_hosts::ClientListener;
 
 const EXTRA_LISTEN: &str = "extra_listen";
 const EXTRA_PEER_LISTEN: &str = "extra_peer_listen";
@@ -81,11 +82,31 @@ pub(crate) struct Endpoint {
     pub(crate) purpose: Purpose,
     pub(crate) address: SocketAddr,
     pub(crate) is_tls: bool,
+    /// The address ends with `?public_scheme=https`.
+    pub(crate) is_public_https: bool,
     /// Other machines can reach the address and change data without credentials.
     pub(crate) is_exposed: bool,
 }
 
+impl BaseSettings {
+    /// Describes `listen` and `extra_listen`. Returns nothing if an address is invalid.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_listeners(&self, own: &[Listener]) -> Vec<ClientListener> {
+        let endpoints = endpoints(self, false, own).unwrap_or_default();
+        endpoints.iter().filter_map(Endpoint::client_listener).collect()
+    }
+}
+
 impl Endpoint {
+    pub(crate) fn client_listener(&self) -> Option<ClientListener> {
+        let Self { address, is_tls, is_public_https, .. } = *self;
+        let listener = ClientListener { port: address.port(), is_tls, is_public_https };
+        (self.purpose == Purpose::Clients).then_some(listener)
+    }
+
     pub(crate) fn scheme(&self) -> &'static str {
         match (self.purpose, self.is_tls) {
             (Purpose::Raw(_), true) => "tls",
@@ -109,7 +130,7 @@ pub(super) fn endpoints(
             _ => has_tokens || is_tls && base.tls.requires_client_certificate(),
         };
         let is_exposed = !is_protected && !address.ip().is_loopback();
-        Endpoint { key, purpose, address, is_tls, is_exposed }
+        Endpoint { key, purpose, address, is_tls, is_public_https: false, is_exposed }
     };
     let mut endpoints = vec![
         endpoint("listen", Purpose::Clients, base.listen, base.tls.is_on()),
@@ -122,14 +143,39 @@ pub(super) fn endpoints(
     ];
     let own =
         listeners.iter().map(|listener| (listener.name, listener.purpose(), &listener.addresses));
+    // Only a proxy declares this listener, with or without an address.
+    let is_proxy = listeners.iter().any(|listener| listener.name == Listener::ADMIN);
     for (key, purpose, addresses) in shared.into_iter().chain(own) {
         for text in addresses {
-            let (address, is_tls) =
-                parse(text, purpose, base).map_err(|message| format!("{key}: {message}"))?;
-            endpoints.push(endpoint(key, purpose, address, is_tls));
+            let named = |message: String| format!("{key}: {message}");
+            let (text, is_public_https) = if is_proxy {
+                split_public_scheme(text).map_err(named)?
+            } else {
+                (text.as_str(), false)
+            };
+            let (address, is_tls) = match text.strip_prefix("https://") {
+                // A proxy's hosts have certificates of their own.
+                Some(rest) if is_proxy && purpose == Purpose::Clients => {
+                    (address::resolve(rest.trim_end_matches('/')).map_err(named)?, true)
+                }
+                _ => parse(text, purpose, base).map_err(named)?,
+            };
+            endpoints.push(Endpoint { is_public_https, ..endpoint(key, purpose, address, is_tls) });
         }
     }
     Ok(endpoints)
+}
+
+/// Returns the address without its option, and true if its public scheme is `https`.
+fn split_public_scheme(text: &str) -> Result<(&str, bool), String> {
+    let text = text.trim();
+    match text.split_once('?') {
+        None => Ok((text, false)),
+        Some((address, option)) if option.eq_ignore_ascii_case("public_scheme=https") => {
+            Ok((address, true))
+        }
+        Some(_) => Err(format!("invalid option in `{text}`; use `?public_scheme=https`")),
+    }
 }
 
 /// Returns the address, and true if it uses TLS.

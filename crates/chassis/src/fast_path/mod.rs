@@ -22,6 +22,7 @@ use futures_util::future::BoxFuture;
 use http::Method;
 
 use crate::access_log::AccessLog;
+use crate::virtual_hosts::VirtualHosts;
 pub use route_table::RouteTable;
 
 /// The boxed future of a handler.
@@ -33,6 +34,7 @@ pub struct FastPath {
     pub(crate) routes: Vec<FastRoute>,
     pub(crate) access_log: Option<Arc<dyn AccessLog>>,
     pub(crate) trusted_proxies: Option<TrustedProxies>,
+    pub(crate) hosts: Option<Arc<dyn VirtualHosts>>,
 }
 
 /// The peers whose `X-Forwarded-Prefix` applies to the service's own responses.
@@ -134,6 +136,15 @@ impl FastPath {
         is_trusted: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
     ) -> Self {
         Self { trusted_proxies: Some(TrustedProxies(Arc::new(is_trusted))), ..self }
+    }
+
+    /// Adds the headers of `hosts` to all responses, including those of the router.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn response_headers(self, hosts: Arc<dyn VirtualHosts>) -> Self {
+        Self { hosts: Some(hosts), ..self }
     }
 
     fn with(

@@ -60,6 +60,7 @@ use crate::options::Operations;
 use crate::problem::Problem;
 use crate::rate_limit::RateLimits;
 use crate::request_info;
+use crate::virtual_hosts::VirtualHosts;
 pub(crate) use body::BodyLimit;
 pub(crate) use exchange::Exchange;
 use in_flight::InFlight;
@@ -202,6 +203,7 @@ fn stack(
 #[derive(Debug)]
 pub(crate) struct FastPathService {
     routes: Vec<ObservedRoute>,
+    pub(crate) hosts: Option<Arc<dyn VirtualHosts>>,
     middleware: Arc<Middleware>,
 }
 
@@ -239,7 +241,7 @@ impl FastPathService {
             };
             ObservedRoute { route, observer }
         });
-        Self { routes: routes.collect(), middleware }
+        Self { routes: routes.collect(), hosts: fast_path.hosts, middleware }
     }
 
     /// Returns the route that matches the request, and its pattern.

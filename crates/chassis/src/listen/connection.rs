@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -76,6 +77,7 @@ pub(super) struct Server {
     http: Builders,
     rejections: Arc<Rejections>,
     tls: Option<Handshaker>,
+    is_public_https: Arc<AtomicBool>,
     limits: LimitSettings,
     log: Arc<ConnectionLog>,
     diversion: Option<Diversion>,
@@ -97,7 +99,7 @@ impl Server {
     pub(super) fn new(app: Arc<App>, settings: Settings, shutdown: &Shutdown) -> Self {
         let rejections = Rejections::new(&settings, MAX_HEAD_BYTES);
         let tls = Handshaker::new(&settings, shutdown);
-        let Settings { limits, log, is_proxy, diversion, .. } = settings;
+        let Settings { limits, log, is_proxy, diversion, is_public_https, .. } = settings;
         // `TimeoutTracker` replaces hyper's header timer, which is created for every request,
         // includes the idle time between requests, and closes the connection without a response.
         let mut http1 = http1::Builder::new();
@@ -119,7 +121,16 @@ impl Server {
         }
         let parks_http2 = limits.park_idle_http2;
         let http = Builders { http1, http2, has_pings: !is_proxy, parks_http2 };
-        Self { app, http, rejections: Arc::new(rejections), tls, limits, log, diversion }
+        Self {
+            app,
+            http,
+            rejections: Arc::new(rejections),
+            tls,
+            is_public_https,
+            limits,
+            log,
+            diversion,
+        }
     }
 
     /// Serves a connection until it closes, times out or is shut down, and then drops `permits`.
@@ -239,7 +250,8 @@ impl Server {
         address: SocketAddr,
         state: &'a Arc<ConnectionState>,
     ) -> HttpConnection<'a, impl HttpService + use<>> {
-        let is_secure = matches!(socket, Either::Right(_));
+        let is_secure =
+            matches!(socket, Either::Right(_)) || self.is_public_https.load(Ordering::Relaxed);
         // Boxed, because the size of the connection's future matters.
         let common_name = super::tls::common_name(&socket).map(Box::new);
         let io = HttpSocket::new(socket, Arc::clone(state), Arc::clone(&self.rejections));
@@ -367,10 +379,20 @@ fn handle(
             Prefetched::Complete(body) => (request.map(|_| Body::from(body)), None),
             Prefetched::Partial(first) => body_drain::wrap(request, first),
         };
+        let host_headers;
         let mut response = {
             let _in_progress = state.track_request();
-            app.call(request, info).await?
+            // A request that is borrowed in the outer scope would stay in the future.
+            let responding = {
+                let routed = request;
+                host_headers = app.host_headers(&routed);
+                app.call(routed, info)
+            };
+            responding.await?
         };
+        if let Some(headers) = host_headers {
+            crate::virtual_hosts::set_headers(response.headers_mut(), &headers);
+        }
         state.unsent.add(&response);
         if let Some(ReadTimeout(timeout)) = response.extensions().get() {
             state.allow_idle(*timeout);

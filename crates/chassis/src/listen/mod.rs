@@ -74,6 +74,11 @@ pub(crate) struct Ready {
 }
 
 impl App {
+    fn host_headers(&self, request: &Request) -> Option<Arc<http::HeaderMap>> {
+        let fast_path = self.ready.get()?.fast_path.as_ref()?;
+        fast_path.hosts.as_ref()?.response_headers(request)
+    }
+
     /// Dispatches a request. An `async fn` would store the request in every connection's future.
     fn call(
         &self,
@@ -129,6 +134,8 @@ pub(crate) struct Settings {
     pub(crate) clock: Clock,
     /// `None` for plain HTTP.
     pub(crate) tls: Option<Arc<ServerTls>>,
+    /// A load balancer terminates TLS in front of the listener.
+    pub(crate) is_public_https: Arc<AtomicBool>,
     /// `None` if no peer may send a PROXY protocol header.
     pub(crate) proxy_protocol: Option<Arc<ProxyProtocol>>,
     /// `None` for the peer listener.
@@ -149,6 +156,7 @@ impl Settings {
             node: HeaderValue::from_static("n-1"),
             clock: Clock::manual(0),
             tls: None,
+            is_public_https: Arc::default(),
             proxy_protocol: None,
             diversion: None,
             log: crate::connection_log::ConnectionLogs::new(&registry).of_listener("listen"),

@@ -18,6 +18,8 @@ use rustls::sign::CertifiedKey;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
+use crate::virtual_hosts::HostsSlot;
+
 /// The way in which a certificate names a host, from the worst to the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum NameMatch {
@@ -173,6 +175,25 @@ fn best<'a>(
         Some((certificate, Rank { is_supported, is_current, name_match }))
     });
     ranked.min_by_key(|(_, rank)| Reverse(*rank)).map(|(certificate, _)| certificate)
+}
+
+/// Prefers the certificate of a proxy's host to those of the listener's files.
+#[derive(Debug)]
+pub(super) struct Resolver {
+    pub(super) hosts: HostsSlot,
+    pub(super) files: Option<ServerCertificates>,
+}
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if let Some(hosts) = self.hosts.get()
+            && let Some(name) = hello.server_name()
+            && let Some(certificate) = hosts.certificate(&normalize(name))
+        {
+            return Some(certificate);
+        }
+        self.files.as_ref()?.resolve(hello)
+    }
 }
 
 impl ResolvesServerCert for ServerCertificates {

@@ -24,12 +24,13 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio_util::either::Either;
 
 use super::certificate::{self, RevokedSerials};
-use super::server_certificates::{ServerCertificate, ServerCertificates};
+use super::server_certificates::{Resolver, ServerCertificate, ServerCertificates};
 use super::tls_checks::{Certificates, Expectations, NodeIdentity};
 use super::tls_stream::TlsStream;
 use crate::config::{PeerTlsSettings, TlsPolicy, TlsSettings};
 use crate::context::Members;
 use crate::request_info::CommonName;
+use crate::virtual_hosts::HostsSlot;
 
 /// The first byte of a TLS connection: the record type `handshake` (RFC 8446 §5.1).
 const HANDSHAKE: u8 = 22;
@@ -95,6 +96,7 @@ struct Files {
     /// The CA for client certificates, with mTLS.
     ca: Option<File>,
     crl: Option<File>,
+    hosts: HostsSlot,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -138,6 +140,23 @@ impl std::fmt::Debug for ServerTls {
 impl ServerTls {
     /// Loads the configuration of the client listener. Returns `None` if TLS is off.
     pub(crate) fn open(tls: &TlsSettings) -> Result<Option<Arc<Self>>, TlsError> {
+        Self::open_with_hosts(tls, HostsSlot::default())
+    }
+
+    /// Serves only the certificates of `hosts`. The result has no files and must not be watched.
+    pub(crate) fn without_files(
+        tls: &TlsSettings,
+        hosts: HostsSlot,
+    ) -> Result<Arc<Self>, TlsError> {
+        let files = Files { identities: Vec::new(), ca: None, crl: None, hosts };
+        Self::of(files, tls.policy.clone(), None)
+    }
+
+    /// Like [`Self::open`], and prefers the certificates of `hosts`.
+    pub(crate) fn open_with_hosts(
+        tls: &TlsSettings,
+        hosts: HostsSlot,
+    ) -> Result<Option<Arc<Self>>, TlsError> {
         if !tls.is_on() {
             return Ok(None);
         }
@@ -156,6 +175,7 @@ impl ServerTls {
             identities: std::iter::once(default).chain(additional).collect(),
             ca: File::optional("tls.client_ca_file", &tls.client_ca_file),
             crl: File::optional("tls.crl_file", &tls.policy.crl_file),
+            hosts,
         };
         Self::of(files, tls.policy.clone(), None).map(Some)
     }
@@ -175,6 +195,7 @@ impl ServerTls {
             }],
             ca: Some(File::new("peer_tls.ca_file", &tls.ca_file)),
             crl: File::optional("peer_tls.crl_file", &tls.policy.crl_file),
+            hosts: HostsSlot::default(),
         };
         Self::of(files, tls.policy.clone(), Some(members)).map(Some)
     }
@@ -458,13 +479,14 @@ impl Files {
         for (files, contents) in self.identities.iter().zip(&contents.identities) {
             additional.push(server_certificate(files, contents)?);
         }
-        let default = additional.remove(0);
-        let certificates = ServerCertificates::new(default, additional);
-        let config = self.configure(contents, policy, certificates.clone())?;
+        let default = (!additional.is_empty()).then(|| additional.remove(0));
+        let certificates = default.map(|default| ServerCertificates::new(default, additional));
+        let resolver = |files| Resolver { hosts: Arc::clone(&self.hosts), files };
+        let config = self.configure(contents, policy, resolver(certificates.clone()))?;
         let mut by_local_address = BTreeMap::new();
-        for (address, resolver) in certificates.by_local_address() {
+        for (address, files) in certificates.iter().flat_map(ServerCertificates::by_local_address) {
             let mut for_address = ServerConfig::clone(&config);
-            for_address.cert_resolver = Arc::new(resolver);
+            for_address.cert_resolver = Arc::new(resolver(Some(files)));
             by_local_address.insert(address, Arc::new(for_address));
         }
         let certificates = self.certificates(contents)?;
@@ -475,7 +497,7 @@ impl Files {
         &self,
         contents: &Contents,
         policy: &TlsPolicy,
-        certificates: ServerCertificates,
+        certificates: Resolver,
     ) -> Result<Arc<ServerConfig>, TlsError> {
         let mut provider = rustls::crypto::ring::default_provider();
         provider.cipher_suites.retain(|suite| policy.allows_suite(*suite));

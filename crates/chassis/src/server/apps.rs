@@ -79,6 +79,10 @@ impl AppBuilder {
         for Socket { endpoint, listener } in sockets {
             let tls = tls.filter(|_| endpoint.is_tls).cloned();
             let mut settings = self.listen_settings(context.listeners(), endpoint.purpose, tls);
+            settings.is_public_https = match endpoint.key {
+                "listen" => Arc::clone(&context.listeners().is_public_https),
+                _ => Arc::new(endpoint.is_public_https.into()),
+            };
             settings.proxy_protocol = proxy_protocol.cloned();
             settings.diversion = Some(context.progress().diversion().clone());
             let app = match endpoint.purpose {
@@ -144,6 +148,7 @@ impl AppBuilder {
             node: node.clone(),
             clock: clock.clone(),
             tls,
+            is_public_https: Arc::default(),
             proxy_protocol: None,
             diversion: None,
             log: listeners.connection_log(purpose.listener_name()),

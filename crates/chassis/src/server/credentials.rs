@@ -70,7 +70,13 @@ fn server_files(info: &ServiceInfo) -> (&Path, &Path) {
 pub(super) fn server_tls(
     context: &Context<ServiceInfo>,
 ) -> Result<Option<Arc<ServerTls>>, StartError> {
-    let tls = ServerTls::open(&context.config.base.tls);
+    let settings = &context.config.base.tls;
+    let listeners = context.listeners();
+    let hosts = Arc::clone(&listeners.hosts);
+    if !settings.is_on() && listeners.client_listeners().iter().any(|listener| listener.is_tls) {
+        return ServerTls::without_files(settings, hosts).map(Some).map_err(StartError::from_error);
+    }
+    let tls = ServerTls::open_with_hosts(settings, hosts);
     let tls = tls.map_err(StartError::from_error)?;
     if let Some(tls) = &tls {
         tls.watch(context.file_watcher(), node_identity(context));

@@ -78,6 +78,7 @@ mod tests {
             purpose: Purpose::Clients,
             address,
             is_tls: false,
+            is_public_https: false,
             is_exposed: false,
         }
     }

@@ -19,7 +19,7 @@ use crate::http;
 pub(super) type Flags = &'static [(&'static str, &'static str)];
 
 /// Flags whose setting is a map.
-const MAPS: [&str; 3] = ["filter", "meta", "setting"];
+const MAPS: [&str; 4] = ["filter", "meta", "response-header", "setting"];
 
 /// A JSON merge patch. `null` resets a setting to its default.
 #[derive(Debug)]

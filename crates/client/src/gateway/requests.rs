@@ -37,6 +37,16 @@ impl GatewayRequests {
         self.0.resource(wire::METHOD, &[name])
     }
 
+    /// Lists the sites.
+    pub fn sites(&self) -> Request<latest::SiteList> {
+        self.0.get(wire::SITES, &[])
+    }
+
+    /// Reads, creates, changes or deletes a site.
+    pub fn site(&self, host: &str) -> Resource<latest::SiteSpec, latest::SiteView> {
+        self.0.resource(wire::SITE, &[host])
+    }
+
     /// Lists the routes with all of their settings.
     pub fn route_definitions(&self) -> Request<latest::RouteList> {
         self.0.get(wire::ROUTES, &[])

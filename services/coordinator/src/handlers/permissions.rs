@@ -25,6 +25,7 @@ const INTERNAL: &[(&str, &str)] = &[
     ("quartet/services/coordinator/", "quartet/services/coordinator0"),
     ("quartet/services/gateway/", "quartet/services/gateway0"),
     ("quartet/services/replica/", "quartet/services/replica0"),
+    ("quartet/sites/", "quartet/sites0"),
     ("quartet/wants/", "quartet/wants0"),
 ];
 
@@ -87,7 +88,7 @@ pub(super) fn granted_for_consul(bearer: &chassis::Caller) -> Granted {
 
 #[cfg(test)]
 mod tests {
-    use api::gateway::{METHOD_KEYS, ROUTE_KEYS, WANT_KEYS};
+    use api::gateway::{METHOD_KEYS, ROUTE_KEYS, SITE_KEYS, WANT_KEYS};
 
     use super::*;
 
@@ -98,7 +99,7 @@ mod tests {
             let range = KeyRange::Between { start: (*start).into(), end: (*end).into() };
             assert_eq!(KeyRange::prefix((*start).into()), range);
         }
-        for prefix in [METHOD_KEYS, ROUTE_KEYS, WANT_KEYS] {
+        for prefix in [METHOD_KEYS, ROUTE_KEYS, SITE_KEYS, WANT_KEYS] {
             assert!(INTERNAL.iter().any(|(start, _)| *start == prefix), "{prefix}");
         }
     }

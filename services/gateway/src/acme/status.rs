@@ -15,7 +15,7 @@ pub(crate) struct HostStatus {
 }
 
 impl HostStatus {
-    fn label(&self, now_ms: u64) -> &'static str {
+    pub(crate) fn label(&self, now_ms: u64) -> &'static str {
         if self.not_after_ms.unwrap_or(0) <= now_ms {
             "missing"
         } else if self.last_error.is_some() {

@@ -10,6 +10,7 @@ use chassis::FastPath;
 use crate::access_log::Logger;
 use crate::gateway::Gateway;
 use crate::message::target;
+use crate::proxy::site::SiteHandler;
 use crate::proxy::{application, built_in};
 use crate::routing::table::{is_below, is_reserved, service_of};
 
@@ -30,13 +31,20 @@ pub(super) fn fallback() -> Router<super::State> {
 }
 
 /// Returns the fast path for the proxied requests of a listener.
-pub(crate) fn fast_path(gateway: &Gateway, port: Port) -> FastPath {
+pub(crate) fn fast_path(state: &super::State, port: Port) -> FastPath {
+    let super::State { gateway, sites, .. } = state;
     let proxies = gateway.shared.proxies.clone();
     let mut fast_path = match gateway.shared.access_log.clone() {
         Some(log) => FastPath::default().access_log(Logger { log, proxies: proxies.clone() }),
         None => FastPath::default(),
     };
     if port != Port::Admin {
+        let handler = SiteHandler { gateway: gateway.clone(), sites: sites.clone() };
+        let matcher = handler.clone();
+        fast_path = fast_path.applications(
+            move |request| matcher.matches(request),
+            move |request| handler.handle(request),
+        );
         let matcher = gateway.clone();
         let handler = gateway.clone();
         fast_path = fast_path.applications(
@@ -46,6 +54,7 @@ pub(crate) fn fast_path(gateway: &Gateway, port: Port) -> FastPath {
     }
     let gateway = gateway.clone();
     fast_path
+        .response_headers(sites.clone())
         .requests(service_pattern, move |request| built_in::handle(&gateway, request))
         .trusted_proxies(move |address| proxies.contains(address))
 }

@@ -6,11 +6,12 @@ mod openapi;
 mod plan;
 mod routes;
 mod rpc;
+mod sites;
 mod upstreams;
 
 use std::sync::Arc;
 
-use api::gateway::latest::{RouteList, RouteSpec};
+use api::gateway::latest::{RouteList, RouteSpec, SiteList};
 use api::gateway::{AvailabilityList, MethodList, MethodSpec, Name, ServiceList, UpstreamList};
 use axum::Router;
 use axum::extract::FromRef;
@@ -29,6 +30,7 @@ use crate::routing::registry::{Document, Registry};
 use crate::routing::routes_file::FileContents;
 use crate::rpc::Rpc;
 use crate::rpc::async_calls::AsyncCalls;
+use crate::sites::Sites;
 use crate::upstream::exposure::Audience;
 
 #[derive(Clone, FromRef)]
@@ -38,6 +40,7 @@ pub(crate) struct State {
     pub(crate) async_calls: AsyncCalls,
     pub(crate) methods: Registry<MethodSpec>,
     pub(crate) routes: Registry<RouteSpec>,
+    pub(crate) sites: Arc<Sites>,
     pub(crate) file: RoutesFileWatch,
     pub(crate) services: ServicesWatch,
     pub(crate) availability: Availability,
@@ -68,6 +71,7 @@ pub(crate) fn router(state: State) -> Router {
         .merge(rpc::router())
         .merge(methods::router())
         .merge(routes::router())
+        .merge(sites::router())
         .merge(plan::router())
         .merge(upstreams::router())
         .merge(dispatch::fallback())
@@ -116,10 +120,11 @@ async fn delete_document<T: Document>(
     tags(
         (name = "routes", description = "Reverse-proxy routes and their traffic policies"),
         (name = "rpc", description = "Synchronous and asynchronous RPC calls, and method registration"),
+        (name = "sites", description = "Certificates, HTTPS redirects and response headers of hosts"),
         (name = "upstreams", description = "Endpoint health, service discovery and availability"),
     ),
     modifiers(&ForGenerators, &Resources),
-    components(schemas(AvailabilityList, MethodList, RouteList, ServiceList, UpstreamList)),
+    components(schemas(AvailabilityList, MethodList, RouteList, ServiceList, SiteList, UpstreamList)),
     paths(
         rpc::call,
         rpc::answer,
@@ -133,6 +138,11 @@ async fn delete_document<T: Document>(
         routes::put,
         routes::patch,
         routes::delete,
+        sites::list,
+        sites::get_one,
+        sites::put,
+        sites::patch,
+        sites::delete,
         plan::plan,
         upstreams::upstreams,
         upstreams::services,

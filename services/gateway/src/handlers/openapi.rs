@@ -4,12 +4,15 @@ use serde_json::json;
 use utoipa::Modify;
 use utoipa::openapi::{OpenApi, RefOr, Schema};
 
-/// Declares the preconditions and the dry runs of routes and methods.
+/// Declares the preconditions and the dry runs of sites, routes and methods.
 pub(super) struct Resources;
 
 impl Modify for Resources {
     fn modify(&self, document: &mut OpenApi) {
-        chassis::resource::describe(document, &[api::gateway::ROUTE, api::gateway::METHOD]);
+        chassis::resource::describe(
+            document,
+            &[api::gateway::ROUTE, api::gateway::METHOD, api::gateway::SITE],
+        );
     }
 }
 

@@ -1,5 +1,7 @@
 //! Handler for `/v1/plan`: checks routes and methods without storing them.
 
+use std::sync::Arc;
+
 use api::gateway::latest::RouteSpec;
 use api::gateway::{MethodSpec, Name};
 use api::plan::{PLAN, PlanRequest, PlanResponse, PlanResult, ResourceKind};
@@ -15,12 +17,13 @@ use super::RoutesFileWatch;
 use super::methods::reject_built_in;
 use crate::routing::password_hashes;
 use crate::routing::registry::{Draft, Registry};
+use crate::sites::Sites;
 
 pub(super) fn router() -> Router<super::State> {
     Router::new().route(PLAN, post(plan))
 }
 
-/// Plan changes to routes and methods
+/// Plan changes to sites, routes and methods
 ///
 /// Reports the effect or the error of a `PUT` of each resource, and changes nothing.
 #[utoipa::path(
@@ -40,16 +43,27 @@ pub(super) async fn plan(
     State(routes): State<Registry<RouteSpec>>,
     State(methods): State<Registry<MethodSpec>>,
     State(file): State<RoutesFileWatch>,
+    State(sites): State<Arc<Sites>>,
     Json(request): Json<PlanRequest>,
 ) -> Result<Json<PlanResponse>, Problem> {
-    let mut routes = routes.with_context_check(file.context_check()).draft().await?;
+    // A gateway may lack the permission to read sites, which must not fail other plans.
+    let mut site_draft = None;
+    if request.resources.iter().any(|resource| resource.kind == ResourceKind::Site) {
+        site_draft = Some(super::sites::checked(&sites, &routes).draft().await?);
+    }
+    let mut routes = routes.with_context_check(file.context_check(&sites)).draft().await?;
     let mut methods = methods.draft().await?;
     let mut response = PlanResponse::default();
     for resource in &request.resources {
         let mut put = || {
+            let settings = resource.settings.get().as_bytes();
+            if resource.kind == ResourceKind::Site
+                && let Some(draft) = &mut site_draft
+            {
+                return super::sites::plan(draft, &sites, &resource.name, decode_json(settings)?);
+            }
             let name = resource.name.parse::<Name>();
             let name = name.map_err(|error| Problem::new(Code::InvalidRequest, error))?;
-            let settings = resource.settings.get().as_bytes();
             match resource.kind {
                 ResourceKind::Route => put_route(&mut routes, &file, &name, decode_json(settings)?),
                 ResourceKind::Method => {
@@ -57,7 +71,8 @@ pub(super) async fn plan(
                     Ok(methods.put(&name, decode_json(settings)?)?)
                 }
                 _ => {
-                    let detail = "the gateway holds only routes and methods; use /broker/v1/plan";
+                    let detail =
+                        "the gateway holds only sites, routes and methods; use /broker/v1/plan";
                     Err(Problem::new(Code::InvalidRequest, detail))
                 }
             }

@@ -20,6 +20,7 @@ use http::{HeaderMap, StatusCode};
 use super::{RoutesFileWatch, delete_document, get_document};
 use crate::routing::password_hashes;
 use crate::routing::registry::{ContextCheck, Registry, Update};
+use crate::sites::Sites;
 
 pub(super) fn router() -> Router<super::State> {
     Router::new()
@@ -122,6 +123,7 @@ pub(super) async fn get_one(
 pub(super) async fn put(
     State(routes): State<Registry<RouteSpec>>,
     State(file): State<RoutesFileWatch>,
+    State(sites): State<Arc<Sites>>,
     Path(name): Path<Name>,
     headers: HeaderMap,
     options: WriteOptions,
@@ -131,7 +133,7 @@ pub(super) async fn put(
     let spec: RouteSpec = body.settings(&identity, &["source"])?;
     file.reject_if_defined(&name)?;
     let replaced = replaced_fields(&headers)?;
-    let routes = routes.with_context_check(file.context_check());
+    let routes = routes.with_context_check(file.context_check(&sites));
     let (outcome, spec) = if replaced.is_empty() && !password_hashes::has_placeholder(&spec) {
         (routes.put(&name, &spec, &options).await?, spec)
     } else {
@@ -174,13 +176,14 @@ pub(super) async fn put(
 pub(super) async fn patch(
     State(routes): State<Registry<RouteSpec>>,
     State(file): State<RoutesFileWatch>,
+    State(sites): State<Arc<Sites>>,
     Path(name): Path<Name>,
     headers: HeaderMap,
     options: WriteOptions,
     patch: MergePatch,
 ) -> Result<Representation, Problem> {
     file.reject_if_defined(&name)?;
-    let routes = routes.with_context_check(file.context_check());
+    let routes = routes.with_context_check(file.context_check(&sites));
     let update =
         Update { patch: Some(&patch), replaced: &replaced_fields(&headers)?, initial: None };
     let (_, spec) =
@@ -215,10 +218,11 @@ pub(super) async fn delete(
 
 impl RoutesFileWatch {
     /// Returns the validation of a new route against the file and the stored routes.
-    pub(super) fn context_check(&self) -> ContextCheck<RouteSpec> {
+    pub(super) fn context_check(&self, sites: &Sites) -> ContextCheck<RouteSpec> {
+        let sites = sites.table();
         let file = self.0.borrow().clone();
-        Arc::new(move |name: &Name, spec: &RouteSpec, stored: &[&BTreeMap<String, RouteSpec>]| {
-            file.check_addition(name.as_str(), spec, stored)
+        Arc::new(move |name: &str, spec: &RouteSpec, stored: &[&BTreeMap<String, RouteSpec>]| {
+            file.check_addition(name, spec, stored, &sites.specs)
         })
     }
 

@@ -41,13 +41,24 @@ impl TrustedProxies {
 
     /// Returns the scheme that the client used: `https` or `http`.
     pub(crate) fn scheme(&self, head: &Parts) -> &'static str {
-        let is_secure = match head.headers.get(X_FORWARDED_PROTO) {
-            Some(header) if self.is_peer_trusted(head) => {
-                header.as_bytes().to_ascii_lowercase().starts_with(b"https")
+        if self.is_https(&head.headers, &head.extensions) { "https" } else { "http" }
+    }
+
+    /// Returns true if the client used HTTPS.
+    pub(crate) fn is_https(
+        &self,
+        headers: &http::HeaderMap,
+        extensions: &http::Extensions,
+    ) -> bool {
+        let is_trusted =
+            || chassis::peer_address(extensions).is_some_and(|peer| self.contains(peer.ip()));
+        match headers.get(X_FORWARDED_PROTO) {
+            Some(header) if is_trusted() => {
+                let scheme = header.as_bytes().to_ascii_lowercase();
+                scheme.starts_with(b"https") || scheme.starts_with(b"wss")
             }
-            _ => chassis::is_secure(&head.extensions),
-        };
-        if is_secure { "https" } else { "http" }
+            _ => chassis::is_secure(extensions),
+        }
     }
 
     /// Returns true if `address` is that of a trusted proxy.

@@ -13,6 +13,7 @@ mod forward;
 mod grpc_call;
 mod prefix;
 mod request_id;
+pub(crate) mod site;
 mod static_files;
 mod underscores;
 mod user_route;

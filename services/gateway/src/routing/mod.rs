@@ -13,6 +13,8 @@ mod protection;
 pub(crate) mod redirects;
 pub(crate) mod registry;
 pub(crate) mod routes_file;
+pub(crate) mod site_certificate;
+pub(crate) mod site_settings;
 pub(crate) mod sticky;
 mod stored;
 pub(crate) mod table;

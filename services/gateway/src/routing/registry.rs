@@ -96,14 +96,14 @@ pub(crate) struct Registry<T> {
 
 /// Validates a new document against the existing ones. A later map overrides an earlier one.
 pub(crate) type ContextCheck<T> =
-    Arc<dyn Fn(&Name, &T, &[&BTreeMap<String, T>]) -> Result<(), String> + Send + Sync>;
+    Arc<dyn Fn(&str, &T, &[&BTreeMap<String, T>]) -> Result<(), String> + Send + Sync>;
 
 /// The reason why a document could not be read, written or deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error(
-        "routes and methods are stored in the coordinator, but none is configured; set \
-         coordinator.endpoints and restart the gateway (routes can also be defined in routes_file)"
+        "sites, routes and methods are stored in the coordinator, but none is configured; set \
+         coordinator.endpoints and restart the gateway (sites and routes can also be defined in routes_file)"
     )]
     NoCoordinator,
     #[error("cannot reach the coordinator: {0}")]
@@ -114,7 +114,9 @@ pub enum RegistryError {
     NotLoaded,
     #[error("the coordinator may or may not have stored the change; retry it: {0}")]
     Indeterminate(client::Error),
-    #[error("the limit of {MAX_DOCUMENTS} routes or methods is reached; delete unused ones first")]
+    #[error(
+        "the limit of {MAX_DOCUMENTS} sites, routes or methods is reached; delete unused ones first"
+    )]
     TooMany,
     #[error("the stored definition is invalid ({0}); replace it with PUT")]
     Undecodable(String),
@@ -179,6 +181,17 @@ pub(crate) struct Features {
     pub max_timeout: Option<Duration>,
 }
 
+/// The validated name of a document.
+pub(crate) trait Key: Sync {
+    fn as_str(&self) -> &str;
+}
+
+impl Key for Name {
+    fn as_str(&self) -> &str {
+        Self::as_str(self)
+    }
+}
+
 /// A definition that a [`Registry`] can store.
 pub(crate) trait Document:
     Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync + 'static
@@ -186,6 +199,11 @@ pub(crate) trait Document:
     /// The top-level objects in which an unknown field makes a stored document invalid. Elsewhere, the
     /// gateway ignores the fields that a newer version has stored.
     const STRICT_OBJECTS: &[&str] = &[];
+
+    /// Validates the name under which a document is stored.
+    fn check_key(name: &str) -> Result<(), String> {
+        name.parse::<Name>().map(drop).map_err(|error| error.to_string())
+    }
 
     /// Validates the constraints that the type cannot express. Applies to every loaded document.
     fn check(&self, features: Features) -> Result<(), String>;
@@ -251,10 +269,10 @@ impl<T: Document> Registry<T> {
         Self { context_check: Some(check), ..self }
     }
 
-    fn check_new(&self, name: &Name, document: &T) -> Result<(), RegistryError> {
+    fn check_new(&self, name: &impl Key, document: &T) -> Result<(), RegistryError> {
         document.check_new(self.features).map_err(RegistryError::Invalid)?;
         let Some(check) = &self.context_check else { return Ok(()) };
-        check(name, document, &[&self.current().entries]).map_err(RegistryError::Invalid)
+        check(name.as_str(), document, &[&self.current().entries]).map_err(RegistryError::Invalid)
     }
 
     /// Makes each write also wait until the returned sender has published its revision.
@@ -302,7 +320,7 @@ impl<T: Document> Registry<T> {
     /// Stores a document. It is durable and visible on this gateway when this returns.
     pub(crate) async fn put(
         &self,
-        name: &Name,
+        name: &impl Key,
         document: &T,
         options: &WriteOptions,
     ) -> Result<PutOutcome, Problem> {
@@ -346,7 +364,7 @@ impl<T: Document> Registry<T> {
     /// change is applied again.
     pub(crate) async fn update(
         &self,
-        name: &Name,
+        name: &impl Key,
         update: &Update<'_, T>,
         options: &WriteOptions,
     ) -> Result<Option<(PutOutcome, T)>, Problem> {
@@ -392,7 +410,7 @@ impl<T: Document> Registry<T> {
     /// Like [`Self::delete`], if the document satisfies the preconditions and this is no dry run.
     pub(crate) async fn delete_if(
         &self,
-        name: &Name,
+        name: &impl Key,
         options: &WriteOptions,
     ) -> Result<bool, Problem> {
         if options.is_plain() {
@@ -430,8 +448,8 @@ impl<T: Document> Registry<T> {
         Ok(reply.deleted > 0 || existed)
     }
 
-    fn key(&self, name: &Name) -> String {
-        format!("{}{name}", self.prefix)
+    fn key(&self, name: &impl Key) -> String {
+        format!("{}{}", self.prefix, name.as_str())
     }
 
     /// Waits until this gateway's requests see `revision`. A timeout is not an error: the write is
@@ -468,7 +486,7 @@ impl<T: Document> Draft<T> {
     /// Returns the effect that [`Registry::put`] would have.
     pub(crate) fn put(
         &mut self,
-        name: &Name,
+        name: &impl Key,
         mut document: T,
     ) -> Result<PlanResult, RegistryError> {
         let before = self.written.get(name.as_str()).or(self.stored.entries.get(name.as_str()));
@@ -481,7 +499,7 @@ impl<T: Document> Draft<T> {
         if is_changed {
             document.check_new(self.features).map_err(RegistryError::Invalid)?;
             if let Some(check) = &self.context_check {
-                check(name, &document, &[&self.stored.entries, &self.written])
+                check(name.as_str(), &document, &[&self.stored.entries, &self.written])
                     .map_err(RegistryError::Invalid)?;
             }
         }
@@ -504,7 +522,7 @@ impl<T: Document> Draft<T> {
             T::hide_secrets(before, None);
         }
         let result = PlanResult::accepted(before.as_ref(), &after);
-        self.written.insert(name.to_string(), document);
+        self.written.insert(name.as_str().to_owned(), document);
         Ok(result)
     }
 }
@@ -662,7 +680,7 @@ fn decode_snapshot<T: Document>(
 
 /// Returns the document that [`Document::in_place_of`] puts in place of an invalid one.
 fn safe_substitute<T: Document>(name: &str, invalid: &[u8]) -> Option<T> {
-    if name.parse::<Name>().is_err() {
+    if T::check_key(name).is_err() {
         return None;
     }
     let json = parse_json(invalid).map(T::from_stored).unwrap_or_default();
@@ -674,7 +692,7 @@ fn decode_document<T: Document>(
     text: &[u8],
     features: Features,
 ) -> Result<WithUnknownFields<T>, String> {
-    name.parse::<Name>().map_err(|error| error.to_string())?;
+    T::check_key(name)?;
     let document = decode::<T>(T::from_stored(parse_json(text)?))?;
     document.check(features)?;
     if let Some(reason) = document.warning() {

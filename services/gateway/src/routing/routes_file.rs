@@ -1,4 +1,4 @@
-//! The routes file: routes and endpoints that are deployed with the gateway, with hot reload.
+//! The routes file: sites, routes and endpoints that are deployed with the gateway, with hot reload.
 //!
 //! The file is polled every second and on SIGHUP, and applied atomically. An invalid file leaves the previous
 //! state in place, and is reported in the log, in `/readyz` and in `gateway_routes_file_valid`. At
@@ -13,9 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::Name;
-use api::gateway::latest::RouteSpec;
+use api::gateway::latest::{RouteSpec, SiteSpec};
 use chassis::extract::{decode_toml, strip_bom};
 use chassis::problem::chain;
+use client::credentials::Reload as _;
 use serde::Deserialize;
 use telemetry::metrics::Gauge;
 use tokio::sync::watch;
@@ -24,7 +25,9 @@ use crate::routing::application_settings::check_locally;
 use crate::routing::file_access::FileAccess;
 use crate::routing::local_settings::check_files_exist;
 use crate::routing::redirects::{find_loop, https_gaps};
-use crate::routing::registry::Features;
+use crate::routing::registry::{Features, Key as _};
+use crate::routing::site_certificate::SiteCertificate;
+use crate::routing::site_settings::{self, SiteHost, SiteSpecs, requires_https};
 use crate::routing::validation::{InvalidRoute, check, has_effect};
 use crate::routing::{patterns, placeholders};
 use crate::upstream::address::InvalidEndpoint;
@@ -36,6 +39,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct FileContents {
     pub routes: BTreeMap<String, RouteSpec>,
+    pub sites: SiteSpecs,
+    /// The certificates of the sites that have files, by host.
+    pub certificates: BTreeMap<String, Arc<SiteCertificate>>,
     /// Endpoints by service.
     pub upstreams: BTreeMap<String, StaticEndpoints>,
     pub file_access: Arc<FileAccess>,
@@ -55,7 +61,16 @@ impl FileContents {
                 warnings.push(format!("routes.{name}: {warning}"));
             }
         }
-        warnings.extend(https_gaps(&self.routes).iter().map(ToString::to_string));
+        for gap in https_gaps(&self.routes) {
+            if !requires_https(&self.sites, &gap.host) {
+                warnings.push(gap.to_string());
+            }
+        }
+        for (host, certificate) in &self.certificates {
+            for defect in certificate.defects() {
+                warnings.push(format!("sites.{host:?}: certificate_file: {defect}"));
+            }
+        }
         warnings
     }
 
@@ -65,6 +80,7 @@ impl FileContents {
         name: &str,
         spec: &RouteSpec,
         stored: &[&BTreeMap<String, RouteSpec>],
+        sites: &SiteSpecs,
     ) -> Result<(), String> {
         if let Some(files) = &spec.files {
             self.file_access.resolve(name, &files.root).ok_or(
@@ -77,12 +93,30 @@ impl FileContents {
         let mut sources = stored.to_vec();
         sources.push(&self.routes);
         sources.push(&added);
-        find_loop(name, spec, &sources).map_or(Ok(()), |found| Err(found.to_string()))
+        find_loop(name, spec, &sources, sites).map_or(Ok(()), |found| Err(found.to_string()))
+    }
+
+    fn add_site(&mut self, host: &str, spec: SiteSpec) -> Result<(), String> {
+        let host = SiteHost::try_from(host.to_owned())?;
+        let host = host.as_str();
+        site_settings::check(&spec)?;
+        site_settings::check_host(host, &spec)?;
+        if let Some(certificate) = &spec.certificate_file
+            && let Some(key) = &spec.key_file
+        {
+            let opened = SiteCertificate::open(host, certificate.into(), key.into())
+                .map_err(|cause| format!("certificate_file: {cause}"))?;
+            self.certificates.insert(host.to_owned(), Arc::new(opened));
+        }
+        match self.sites.insert(host.to_owned(), spec) {
+            Some(_) => Err("the host is defined twice, in different spellings".to_owned()),
+            None => Ok(()),
+        }
     }
 
     /// Rejects the route `name` if its redirect certainly loops.
     fn check_loop(&mut self, name: &str, features: Features) -> Result<(), InvalidRoute> {
-        let Some(found) = find_loop(name, &self.routes[name], &[&self.routes]) else {
+        let Some(found) = find_loop(name, &self.routes[name], &[&self.routes], &self.sites) else {
             return Ok(());
         };
         let may_end = features.has_coordinator || found.leaves_scheme;
@@ -98,6 +132,7 @@ impl FileContents {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Document {
+    sites: SiteSpecs,
     routes: BTreeMap<Name, RouteSpec>,
     upstreams: BTreeMap<Name, Endpoints>,
     /// The directories within which stored routes may serve files.
@@ -115,6 +150,8 @@ pub(crate) enum FileError {
     Malformed { line: usize, cause: String },
     #[error("routes.{name}: {cause}")]
     Route { name: Name, cause: InvalidRoute },
+    #[error("sites.{host:?}: {cause}")]
+    Site { host: String, cause: String },
     #[error("upstreams.{name}.{cause}")]
     Upstream { name: Name, cause: InvalidEndpoint },
 }
@@ -213,6 +250,9 @@ pub(crate) fn load(text: &str, features: Features) -> Result<FileContents, FileE
     let document = parse(text)?;
     let mut contents = FileContents::default();
     let mut file_access = FileAccess { file_roots: document.file_roots, ..FileAccess::default() };
+    for (host, spec) in document.sites {
+        contents.add_site(&host, spec).map_err(|cause| FileError::Site { host, cause })?;
+    }
     let mut names = Vec::new();
     for (name, spec) in document.routes {
         if let Err(cause) = check(&spec, features).and_then(|()| check_locally(&spec, features)) {

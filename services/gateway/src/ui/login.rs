@@ -61,16 +61,16 @@ fn set_cookie(token: &str, seconds: u32, Secure(is_secure): Secure) -> Response 
     see_other(DASHBOARD, cookie)
 }
 
-/// Extractor: true if the request arrived over TLS.
+/// Extractor: true if the client used HTTPS.
 pub(super) struct Secure(bool);
 
-impl<S: Sync> axum::extract::FromRequestParts<S> for Secure {
+impl axum::extract::FromRequestParts<super::Dashboard> for Secure {
     type Rejection = std::convert::Infallible;
 
     async fn from_request_parts(
         parts: &mut http::request::Parts,
-        _: &S,
+        dashboard: &super::Dashboard,
     ) -> Result<Self, Self::Rejection> {
-        Ok(Self(chassis::is_secure(&parts.extensions)))
+        Ok(Self(dashboard.data.gateway.shared.proxies.is_https(&parts.headers, &parts.extensions)))
     }
 }

@@ -17,6 +17,7 @@ mod queues;
 mod rate_limits;
 mod routes;
 mod services;
+mod sites;
 mod storage_limits;
 mod store;
 mod topics;
@@ -86,6 +87,7 @@ pub(crate) struct DataSources {
     pub(crate) gateway: Gateway,
     pub(crate) routes: Registry<RouteSpec>,
     pub(crate) methods: Registry<MethodSpec>,
+    pub(crate) sites: Arc<crate::sites::Sites>,
     pub(crate) routes_file: watch::Receiver<Arc<FileContents>>,
     /// Registered service instances; `None` without a coordinator.
     pub(crate) services: Option<watch::Receiver<Arc<Services>>>,

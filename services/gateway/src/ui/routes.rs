@@ -72,7 +72,12 @@ pub(super) async fn routes(
             (links)
         }
     };
-    let main = html! { h1 { "Routes" } (live("routes", "Routes in matching order", &content)) };
+    let sites = &dashboard.data.sites;
+    let main = html! {
+        h1 { "Routes" }
+        (live("routes", "Routes in matching order", &content))
+        @if !sites.is_empty() { (live("sites", "Sites", &super::sites::table(sites.views()))) }
+    };
     Ok(render_page("Routes", &flash, &main))
 }
 

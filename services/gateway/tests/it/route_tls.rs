@@ -9,7 +9,7 @@ use crate::support::Backend;
 use crate::support::proxy::{Proxy, route};
 
 /// Writes a self-signed `NAME.pem` and its `NAME.key`. OpenSSL marks such a certificate as a CA.
-fn write_certificate(directory: &Path, name: &str, is_ca: bool) -> [String; 2] {
+pub(crate) fn write_certificate(directory: &Path, name: &str, is_ca: bool) -> [String; 2] {
     let mut parameters = CertificateParams::new([name.to_owned()]).unwrap();
     parameters.distinguished_name.push(rcgen::DnType::CommonName, name);
     if is_ca {

@@ -24,10 +24,12 @@
 mod auth;
 mod local;
 mod route;
+mod site;
 mod upstream;
 mod wire;
 
 pub use auth::*;
 pub use local::{FilesSpec, RespondSpec};
 pub use route::{RouteDefinition, RouteList, RouteSpec, RouteView};
+pub use site::{CertificateStatus, SiteList, SiteSpec, SiteView};
 pub use upstream::*;

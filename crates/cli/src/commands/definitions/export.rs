@@ -53,7 +53,11 @@ fn failure(service: &str, other: &str) -> String {
 
 /// Returns the items of a list as untyped JSON, which keeps the settings of a newer server.
 async fn list<T>(request: Request<T>, kind: &Kind) -> anyhow::Result<Vec<Value>> {
-    let mut list = http::json_value(&http::send(request).await?)?;
+    let mut list = match http::send(request).await {
+        // A gateway of an older release has no sites.
+        Err(error) if error.status == Some(404) && *kind == Kind::SITE => return Ok(Vec::new()),
+        response => http::json_value(&response?)?,
+    };
     warn_rejected(&Deserialize::deserialize(&list["refused"]).unwrap_or_default());
     let items = list.get_mut(kind.section).and_then(Value::as_array_mut);
     items.map(std::mem::take).context(http::UNEXPECTED_RESPONSE)
@@ -212,6 +216,11 @@ impl Document {
                 );
             }
             self.add(&Kind::ROUTE, &[name_of(route)], except(route.clone(), &["name", "source"]));
+        }
+        let sites = list(gateway.sites(), &Kind::SITE).await?;
+        for site in sites.iter().filter(|site| site["source"] != "file") {
+            let settings = except(site.clone(), &["host", "source", "certificate_status"]);
+            self.add(&Kind::SITE, &[site["host"].as_str().unwrap_or_default()], settings);
         }
         let methods = list(gateway.methods(), &Kind::METHOD).await?;
         for method in methods.iter().filter(|method| method["built_in"] != true) {

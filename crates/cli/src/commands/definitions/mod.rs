@@ -45,11 +45,12 @@ impl Kind {
         Self::new("queue-capture", "queue_captures", Service::Broker, "/v1/queues/{queue}/capture");
     const STORAGE_LIMIT: Self =
         Self::new("storage-limit", "storage_limits", Service::Broker, broker::STORAGE_LIMIT);
+    const SITE: Self = Self::new("site", "sites", Service::Gateway, gateway::SITE);
     const ROUTE: Self = Self::new("route", "routes", Service::Gateway, gateway::ROUTE);
     const METHOD: Self = Self::new("method", "methods", Service::Gateway, gateway::METHOD);
 
     /// All kinds. A resource refers only to its own kind and to earlier ones.
-    const ALL: [&'static Self; 10] = [
+    const ALL: [&'static Self; 11] = [
         &Self::QUEUE,
         &Self::TOPIC,
         &Self::EXCHANGE,
@@ -58,6 +59,7 @@ impl Kind {
         &Self::TOPIC_CAPTURE,
         &Self::QUEUE_CAPTURE,
         &Self::STORAGE_LIMIT,
+        &Self::SITE,
         &Self::ROUTE,
         &Self::METHOD,
     ];

@@ -1,7 +1,8 @@
-//! The gateway commands: `quartet method`, `route`, `upstreams` and `availability`.
+//! The gateway commands: `quartet method`, `route`, `site`, `upstreams` and `availability`.
 
 mod method;
 mod route;
+mod site;
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,7 @@ use api::gateway::BreakerState;
 use clap::Subcommand;
 use client::request::Request;
 
+pub(crate) use self::site::{SiteCommand, site};
 use super::{Session, or_dash};
 use crate::http;
 use crate::output::{Listing, Output, note};

@@ -161,6 +161,15 @@ fn of_other_services() -> Vec<Resource> {
             settings: "",
             lifecycle: named("/v1/methods", "method-not-found"),
         },
+        Resource {
+            service: "gateway",
+            pattern: "/v1/sites/{host}",
+            path: "/v1/sites/shop.test",
+            change: |n| json!({ "response_headers": { "x-version": n.to_string() } }),
+            others: json!({ "require_https": true }),
+            settings: "",
+            lifecycle: named("/v1/sites", "not-found"),
+        },
     ]
 }
 

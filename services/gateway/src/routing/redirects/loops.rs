@@ -9,6 +9,7 @@ use http::header::{LOCATION, SET_COOKIE};
 use super::{Routes, SAMPLE, Sample, compile, covers_host, host_of, narrower};
 use crate::message::rewrite::redirect;
 use crate::message::target::normalize_path;
+use crate::routing::site_settings::{SiteSpecs, requires_https};
 use crate::routing::table::{Destination, is_below};
 
 /// Browsers give up after 20 redirects, and curl after 50.
@@ -31,7 +32,12 @@ pub(crate) struct RedirectLoop {
 
 /// Returns the loop that all requests for one of the paths of the route `name` enter. A later one of
 /// `sources` overrides an earlier one.
-pub(crate) fn find_loop(name: &str, spec: &RouteSpec, sources: &[&Routes]) -> Option<RedirectLoop> {
+pub(crate) fn find_loop(
+    name: &str,
+    spec: &RouteSpec,
+    sources: &[&Routes],
+    sites: &SiteSpecs,
+) -> Option<RedirectLoop> {
     let target = match &spec.redirect {
         Some(redirect) => redirect.path_prefix.as_deref(),
         None => {
@@ -48,9 +54,9 @@ pub(crate) fn find_loop(name: &str, spec: &RouteSpec, sources: &[&Routes]) -> Op
         let mut found = None;
         for (host, path) in own.into_iter().chain(possible_exits(spec, prefix, sources)) {
             for scheme in ["http", "https"] {
-                let start = Sample::new(scheme, host, &path)?;
+                let start = after_site(Sample::new(scheme, host, &path)?, sites)?;
                 if route_of(&start, sources).is_some_and(|first| first.route.name() == name) {
-                    let endless = follow(&start, sources)?;
+                    let endless = follow(&start, sources, sites)?;
                     found.get_or_insert(endless);
                 }
             }
@@ -83,7 +89,7 @@ fn possible_exits<'a>(
 }
 
 /// Follows redirects as a browser does. Returns `None` if they end or may leave the gateway.
-fn follow(start: &Sample, sources: &[&Routes]) -> Option<RedirectLoop> {
+fn follow(start: &Sample, sources: &[&Routes], sites: &SiteSpecs) -> Option<RedirectLoop> {
     let mut found = RedirectLoop { routes: Vec::new(), is_cycle: false, leaves_scheme: true };
     let mut request = Sample::of(start.url.clone())?;
     for _ in 0..MAX_HOPS {
@@ -99,11 +105,19 @@ fn follow(start: &Sample, sources: &[&Routes]) -> Option<RedirectLoop> {
         if !found.routes.iter().any(|name| name == route.name()) {
             found.routes.push(route.name().to_owned());
         }
-        request = next_request(&request, &destination)?;
+        request = after_site(next_request(&request, &destination)?, sites)?;
         found.is_cycle |= request.url == start.url;
         found.leaves_scheme &= request.url.scheme() != start.url.scheme();
     }
     Some(found)
+}
+
+/// Applies the redirect of a site that requires HTTPS.
+fn after_site(mut request: Sample, sites: &SiteSpecs) -> Option<Sample> {
+    if request.url.scheme() == "http" && requires_https(sites, request.host.host.as_deref()?) {
+        request.url.set_scheme("https").ok()?;
+    }
+    Some(request)
 }
 
 fn next_request(request: &Sample, destination: &Destination) -> Option<Sample> {

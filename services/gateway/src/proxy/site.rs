@@ -1,0 +1,74 @@
+//! The requests that a site takes before any route: ACME challenges, and plain HTTP to redirect.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Response};
+use chassis::fast_path::ResponseFuture;
+use http::StatusCode;
+use http::header::LOCATION;
+use http::uri::Authority;
+
+use super::application;
+use super::built_in::is_read;
+use super::errors::invalid_target;
+use crate::acme::Acme;
+use crate::gateway::Gateway;
+use crate::message::target;
+use crate::sites::Sites;
+
+#[derive(Clone)]
+pub(crate) struct SiteHandler {
+    pub gateway: Gateway,
+    pub sites: Arc<Sites>,
+}
+
+impl SiteHandler {
+    pub(crate) fn matches(&self, request: &Request) -> bool {
+        if self.sites.is_empty() {
+            return false;
+        }
+        let is_https =
+            self.gateway.shared.proxies.is_https(request.headers(), request.extensions());
+        challenge_token(request).is_some() || (!is_https && self.sites.requires_https(request))
+    }
+
+    pub(crate) fn handle(&self, request: Request) -> ResponseFuture {
+        let Some(token) = challenge_token(&request).map(str::to_owned) else {
+            return Box::pin(std::future::ready(self.redirect(&request)));
+        };
+        let Self { gateway, sites } = self.clone();
+        Box::pin(async move {
+            match sites.acme.challenge_response(&token).await {
+                Some(body) => body.into_response(),
+                // A route may lead to another ACME client.
+                None => application::handle(&gateway, request).await,
+            }
+        })
+    }
+
+    fn redirect(&self, request: &Request) -> Response {
+        let uri = request.uri();
+        let target = match target::host(uri, request.version(), request.headers()) {
+            Ok(target) => target,
+            Err(error) => return invalid_target(error).into_response(),
+        };
+        let http_port =
+            target.authority.and_then(|text| Authority::try_from(text.as_bytes()).ok()?.port_u16());
+        let host = target.host.unwrap_or_default();
+        let mut location = match self.sites.listeners.redirect_port(http_port.unwrap_or(80)) {
+            443 => format!("https://{host}"),
+            port => format!("https://{host}:{port}"),
+        };
+        // `OPTIONS *` and `CONNECT` have no path.
+        location.push_str(if uri.path().starts_with('/') { uri.path() } else { "/" });
+        if let Some(query) = uri.query() {
+            location.extend(["?", query]);
+        }
+        (StatusCode::PERMANENT_REDIRECT, [(LOCATION, location)]).into_response()
+    }
+}
+
+fn challenge_token(request: &Request) -> Option<&str> {
+    Acme::challenge_token(request.uri().path()).filter(|_| is_read(request.method()))
+}
