@@ -93,6 +93,7 @@ mod raw_handler;
 mod request_info;
 #[doc(hidden)]
 pub mod resource;
+mod review;
 pub mod routing;
 pub mod safe_to_stop;
 pub mod scrub;
@@ -103,6 +104,8 @@ mod system_routes;
 pub mod testing;
 mod text_file;
 pub mod timer;
+#[doc(hidden)]
+pub mod virtual_hosts;
 pub mod wal_metrics;
 pub mod wire;
 mod write_batching;

@@ -6,16 +6,19 @@ use std::time::Duration;
 
 use chassis::auth::Rule;
 use chassis::config::{AuthSettings, BaseSettings, Listener};
+use chassis::virtual_hosts::ClientListener;
 use chassis::{ServiceSettings, StartError};
 use client::TlsConfig;
 use resilience::{breaker, budget};
 use serde::{Deserialize, Serialize};
 
 use crate::access_log;
+use crate::acme::AcmeSettings;
 use crate::failover_settings::FailoverSettings;
 use crate::message::trusted_proxies::TrustedProxies;
 use crate::routing::registry::Features;
 use crate::routing::routes_file::{FileContents, RoutesFile};
+use crate::sites::SiteListeners;
 use crate::upstream::pool::PoolConfig;
 use crate::upstream::static_endpoints::{Endpoints, StaticEndpoints};
 
@@ -28,6 +31,11 @@ pub(crate) struct Settings {
     /// Address of a listener for the management API, the dashboard, the API reference, the metrics and
     /// the probes. Empty: `listen` serves them.
     pub admin_listen: String,
+    /// `https` if a load balancer terminates TLS in front of `listen`. Empty: the listener's own scheme.
+    pub public_scheme: String,
+    /// Port to which sites redirect plain HTTP. 0: derived from the listeners.
+    pub https_port: u16,
+    pub acme: AcmeSettings,
     /// Static endpoints by service, used in addition to registered instances.
     pub upstreams: BTreeMap<String, Endpoints>,
     /// File with additional routes and endpoints, reloaded when it changes. Empty: no file.
@@ -159,6 +167,9 @@ impl Default for Settings {
         Self {
             base,
             admin_listen: String::new(),
+            public_scheme: String::new(),
+            https_port: 0,
+            acme: AcmeSettings::default(),
             upstreams: BTreeMap::new(),
             routes_file: String::new(),
             trusted_proxies: Vec::new(),
@@ -246,16 +257,30 @@ impl ServiceSettings for Settings {
     }
 
     fn warnings(&self) -> Vec<String> {
+        let credentials = crate::credential_warnings::of(self);
         // `check_files` reports an invalid file.
-        let Ok((_, contents)) = self.open_routes_file() else { return Vec::new() };
-        contents.warnings().iter().map(|warning| format!("routes_file: {warning}")).collect()
+        let Ok((_, contents)) = self.open_routes_file() else { return credentials };
+        let listeners = self.site_listeners(self.base.client_listeners(&self.listeners()));
+        let mut warnings = contents.warnings();
+        warnings.extend(listeners.warnings(&contents.sites));
+        warnings
+            .iter()
+            .map(|warning| format!("routes_file: {warning}"))
+            .chain(credentials)
+            .collect()
     }
 
     fn check_files(&self) -> Result<(), StartError> {
         trust("pool.ca_file", &self.pool.ca_file)?;
         access_log::check_writable(&self.access_log.file)?;
         if !self.routes_file.is_empty() {
-            self.open_routes_file()?;
+            let (_, contents) = self.open_routes_file()?;
+            let listeners = self.site_listeners(self.base.client_listeners(&self.listeners()));
+            listeners.check(&contents.sites).map_err(StartError::new)?;
+        }
+        let problems = self.acme.problems();
+        if !problems.is_empty() {
+            return Err(StartError::new(problems.join("; ")));
         }
         trust("callbacks.ca_file", &self.callbacks.ca_file)?;
         chassis::bearer("service_token_file", &self.service_token_file).map(drop)
@@ -268,6 +293,9 @@ impl ServiceSettings for Settings {
                 .map_err(|error| format!("upstreams.{service}.{error}"))?;
         }
         TrustedProxies::parse(&self.trusted_proxies).map_err(|error| error.to_string())?;
+        if !self.public_scheme.is_empty() && !self.is_public_https() {
+            return Err("public_scheme must be \"https\" or empty".to_owned());
+        }
         if !(0.0..=1.0).contains(&self.access_log.sample_ratio) {
             return Err("access_log.sample_ratio must be between 0 and 1".to_owned());
         }
@@ -288,6 +316,22 @@ impl ServiceSettings for Settings {
 }
 
 impl Settings {
+    pub(crate) fn is_public_https(&self) -> bool {
+        self.public_scheme.trim().eq_ignore_ascii_case("https")
+    }
+
+    /// Adds the gateway's own settings to the listeners, of which the first is `listen`.
+    pub(crate) fn site_listeners(&self, mut all: Vec<ClientListener>) -> SiteListeners {
+        if let Some(listen) = all.first_mut() {
+            listen.is_public_https = self.is_public_https();
+        }
+        SiteListeners {
+            all,
+            https_port: self.https_port,
+            has_trusted_proxies: !self.trusted_proxies.is_empty(),
+        }
+    }
+
     pub(crate) fn features(&self) -> Features {
         let timeout = Duration::from_secs(self.base.limits.request_timeout_seconds);
         let default = Duration::from_millis(api::gateway::MAX_TIMEOUT_MS);

@@ -21,7 +21,9 @@
 //! - `authz`: the role that each path requires.
 //! - `browser`: `Host` and `Origin` checks for browsers.
 //! - `access_log`: one line of JSON per request.
+//! - `sites`: the certificate, HTTPS redirect and response headers of each host.
 //! - `routing`: the route table, and routes from the coordinator and the routes file.
+//! - `acme`: obtains and renews certificates.
 //! - `route_auth`: authentication of a route's requests.
 //! - `limits`: rate and concurrency limits of routes.
 //! - `upstream`: endpoints, load balancing, health checks and connection pools.
@@ -46,12 +48,14 @@
 //! - A circuit breaker counts only failures that its endpoint caused (`call::attribution`).
 
 mod access_log;
+mod acme;
 mod authz;
 mod availability;
 mod browser;
 mod call;
 mod config;
 mod config_facade;
+mod credential_warnings;
 mod discovery;
 mod failover_settings;
 #[cfg(test)]
@@ -69,6 +73,7 @@ mod route_auth;
 mod routing;
 mod rpc;
 mod seal;
+mod sites;
 mod spans;
 mod start;
 mod state_file;

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::gateway::latest::RouteSpec;
-use api::gateway::{METHOD_KEYS, MethodSpec, ROUTE_KEYS, SERVICE_KEYS, WANT_KEYS};
+use api::gateway::latest::{RouteSpec, SiteSpec};
+use api::gateway::{METHOD_KEYS, MethodSpec, ROUTE_KEYS, SERVICE_KEYS, SITE_KEYS, WANT_KEYS};
 use arc_swap::ArcSwap;
 use chassis::config::Listener;
 use chassis::error_formats::Render;
@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use utoipa::OpenApi as _;
 
 use crate::access_log::AccessLog;
+use crate::acme::{Acme, Environment};
 use crate::availability::Availability;
 use crate::call::mirror::Mirrors;
 use crate::config::{Settings, trust};
@@ -48,6 +49,7 @@ use crate::routing::table::{DASHBOARD, RouteTable, SERVICES};
 use crate::rpc::Rpc;
 use crate::rpc::async_calls::{AsyncCalls, Vault, Worker};
 use crate::rpc::schema::Schemas;
+use crate::sites::{SiteUpdater, Sites};
 use crate::ui::{self, Dashboard};
 use crate::upstream::address::{host_and_port, parse_url};
 use crate::upstream::exposure::Audience;
@@ -57,13 +59,16 @@ use crate::upstream::pool::trust::RouteTrusts;
 use crate::upstream::static_endpoints::StaticEndpoints;
 use crate::upstream::{UpstreamSettings, Upstreams, node_monitor};
 
+/// Time that the start waits for the stored sites, so that no route serves a host before its site.
+const SITES_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Runs `quartet-gateway` with the arguments and environment of this process.
 #[must_use]
 pub fn run() -> ExitCode {
     chassis::run_service(chassis::ProcessArgs::current(), start_service)
 }
 
-/// Starts the gateway without waiting for the coordinator. Until its state is loaded, requests that
+/// Starts the gateway even without the coordinator. Until its state is loaded, requests that
 /// depend on it get 503.
 ///
 /// # Errors
@@ -78,6 +83,9 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     context.faces.set([(DASHBOARD, ui::error_page as Render)]);
     context.check_options(&["/v1/"]);
     let config = &context.config;
+    if config.is_public_https() {
+        context.listeners().set_public_https();
+    }
     let etcd = config.base.coordinator.client(&context)?;
     let tasks = &context.tasks;
     let stop = &context.stop;
@@ -87,11 +95,12 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let [registrations, methods, routes, clusters] = mirrors;
     let discovery = registrations.as_ref().map(|mirror| discover(mirror, &context));
     let services = discovery.as_ref().map(Discovery::watch);
-    let (methods, mut routes) = start_registries(etcd.as_ref(), methods, routes, &context);
+    let (methods, mut routes, sites) = start_registries(etcd.as_ref(), methods, routes, &context);
     let (clusters, prober) = ClusterFilter::new(clusters.as_ref().map(Mirror::watch), &context);
 
     let gateway = build_gateway(&context)?;
     let file = watch_routes_file(&context)?;
+    let sites = Box::pin(start_sites(sites, etcd.clone(), file.clone(), &context)).await?;
     let (dns, resolver) = DnsResolver::new();
     tasks.spawn_until("resolve_names", stop.clone(), resolver);
     let sources = Sources {
@@ -120,15 +129,15 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         gateway: gateway.for_audience(api_audience(&context)),
         routes: routes.clone(),
         methods: methods.clone(),
+        sites: Arc::clone(&sites),
         routes_file: file.clone(),
         services: services.clone(),
         registrations,
         availability: availability.clone(),
     };
     let dashboard = Dashboard::start(&context, trust, data)?;
-    let schemas = Schemas::default();
-    let rpc = Rpc { gateway: gateway.clone(), methods: methods.clone(), schemas };
-    let services = ServicesWatch(services);
+    let rpc =
+        Rpc { gateway: gateway.clone(), methods: methods.clone(), schemas: Schemas::default() };
     let async_calls = start_async_calls(&rpc, &context)?;
     let state = State {
         gateway,
@@ -136,8 +145,9 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         async_calls,
         methods,
         routes,
+        sites,
         file: RoutesFileWatch(file),
-        services,
+        services: ServicesWatch(services),
         availability,
         clock,
     };
@@ -149,14 +159,14 @@ fn serve(state: State, dashboard: Dashboard, context: &Context<Settings>) -> Ser
     let mut port = Port::Shared;
     if context.config.features().has_admin_listener {
         let state = state.for_audience(traffic_audience(context));
-        let proxy = fast_path(&state.gateway, Port::Traffic);
+        let proxy = fast_path(&state, Port::Traffic);
         context.listeners().serve_traffic(handlers::traffic_router(state), proxy);
         port = Port::Admin;
     }
     let state = state.for_audience(api_audience(context));
     let connections = chassis::connections::router(context.listeners().connections());
     Service {
-        front: Some(fast_path(&state.gateway, port)),
+        front: Some(fast_path(&state, port)),
         public: handlers::router(state).merge(connections).merge(ui::router(dashboard)),
         peer: None,
         openapi: Description::openapi().merge_from(chassis::connections::openapi()),
@@ -220,6 +230,7 @@ fn start_async_calls(rpc: &Rpc, context: &Context<Settings>) -> Result<AsyncCall
     let webhooks = webhook_client(context)?;
     let async_calls = AsyncCalls::new(rpc.clone(), webhooks, vault);
     let worker = Worker {
+        is_token_rejected: crate::notices::watch_service_token(&context.health),
         async_calls: async_calls.clone(),
         clock: context.clock.clone(),
         budget: context.budget().clone(),
@@ -240,14 +251,14 @@ fn watch_prefix(
     Some(disk_cache::watch_prefix(etcd?.clone(), prefix, directory, tasks, &context.stop))
 }
 
-/// Starts the registries of methods and routes.
+/// Starts the registries of methods, routes and sites.
 fn start_registries(
     etcd: Option<&Etcd>,
     method_mirror: Option<Mirror>,
     route_mirror: Option<Mirror>,
     context: &Context<Settings>,
-) -> (Registry<MethodSpec>, Registry<RouteSpec>) {
-    let help = "Routes or methods in the coordinator that this gateway rejected as invalid";
+) -> (Registry<MethodSpec>, Registry<RouteSpec>, Registry<SiteSpec>) {
+    let help = "Sites, routes or methods in the coordinator that this gateway rejected as invalid";
     let invalid = context.metrics.gauges("gateway_documents_refused", help, &["kind"]);
     let tasks = &context.tasks;
     let stop = &context.stop;
@@ -258,8 +269,45 @@ fn start_registries(
         Registry::start(etcd.cloned(), method_mirror, METHOD_KEYS, features, methods, tasks, stop);
     let routes =
         Registry::start(etcd.cloned(), route_mirror, ROUTE_KEYS, features, routes, tasks, stop);
-    notices::watch_definitions(&context.health, &routes, &methods);
-    (methods, routes)
+    let site_mirror = watch_prefix(etcd, SITE_KEYS, context);
+    let sites = invalid.with(&["sites"]);
+    let sites =
+        Registry::start(etcd.cloned(), site_mirror, SITE_KEYS, features, sites, tasks, stop);
+    notices::watch_definitions(&context.health, &routes, &methods, &sites);
+    (methods, routes, sites)
+}
+
+/// Starts the ACME client and the task that keeps the sites current.
+async fn start_sites(
+    mut registry: Registry<SiteSpec>,
+    etcd: Option<Etcd>,
+    file: watch::Receiver<Arc<FileContents>>,
+    context: &Context<Settings>,
+) -> Result<Arc<Sites>, StartError> {
+    let config = &context.config;
+    let file_watcher = context.file_watcher().clone();
+    let environment = Environment {
+        node: context.node.clone(),
+        data_dir: config.base.data_dir.clone(),
+        etcd,
+        clock: context.clock.clone(),
+        tasks: Tasks { tracker: context.tasks.clone(), stop: context.stop.clone() },
+        file_watcher: file_watcher.clone(),
+        metrics: context.metrics.clone(),
+    };
+    let acme = Acme::start(&config.acme, environment).await.map_err(StartError::new)?;
+    let mut stored = registry.watch();
+    // Without a coordinator, the channel is closed.
+    let _ = tokio::time::timeout(SITES_TIMEOUT, stored.wait_for(|sites| sites.revision > 0)).await;
+    let applied_revision = registry.wait_for_applier();
+    let listeners = config.site_listeners(context.listeners().client_listeners());
+    let sites = Arc::new(Sites::new(registry, listeners, acme, context.clock.clone()));
+    let mut updater =
+        SiteUpdater { sites: Arc::clone(&sites), stored, file, applied_revision, file_watcher };
+    updater.apply();
+    context.tasks.spawn_until("update_sites", context.stop.clone(), updater.run());
+    context.listeners().serve_certificates(sites.clone());
+    Ok(sites)
 }
 
 /// Starts service discovery. The node becomes ready once the coordinator has responded, or is
