@@ -36,28 +36,33 @@ cp secrets/ca.pem ../ca/ca.key .
 /// Writes self-signed certificates with dates that `openssl req` cannot set.
 #[allow(clippy::disallowed_methods, reason = "the programs read the system clock")]
 fn write_dated_certificates(directory: &Path) {
-    let now = date_time_ymd(1970, 1, 1) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let now = date_time_ymd(1970, 1, 1)
+        + SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set");
     let day = Duration::from_secs(86_400);
     for (name, end) in [("expired", now - day), ("ending", now + day), ("future", now + day * 400)]
     {
-        let mut params = CertificateParams::new(vec!["a.test".to_owned()]).unwrap();
+        let mut params = CertificateParams::new(vec!["a.test".to_owned()]).expect("a valid name");
         params.not_before = end - day * 365;
         params.not_after = end;
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.self_signed(&key).unwrap();
-        fs::write(directory.join(format!("{name}.pem")), certificate.pem()).unwrap();
-        fs::write(directory.join(format!("{name}.key")), key.serialize_pem()).unwrap();
+        let key = KeyPair::generate().expect("a key pair");
+        let certificate = params.self_signed(&key).expect("a certificate");
+        fs::write(directory.join(format!("{name}.pem")), certificate.pem())
+            .expect("a writable directory");
+        fs::write(directory.join(format!("{name}.key")), key.serialize_pem())
+            .expect("a writable directory");
     }
 }
 
 /// Returns the exit code and the standard error.
 fn run(script: &str) -> (Option<i32>, String) {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().expect("a temporary directory");
     write_dated_certificates(directory.path());
     let mut command = Command::new("sh");
-    command.args(["-ec", &format!("{PRELUDE}{script}")]).arg(binary("quartet").parent().unwrap());
-    let output = command.current_dir(directory.path()).output().unwrap();
-    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    command
+        .args(["-ec", &format!("{PRELUDE}{script}")])
+        .arg(binary("quartet").parent().expect("a parent directory"));
+    let output = command.current_dir(directory.path()).output().expect("the shell starts");
+    (output.status.code(), String::from_utf8(output.stderr).expect("UTF-8 output"))
 }
 
 #[test]
