@@ -119,10 +119,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         datacenters: Datacenters::start(&context)?,
     };
     maintain_upstreams(&gateway, sources, prober, &context).await;
-    let availability = Availability::open(&config.base.data_dir);
-    let clock = context.clock.clone();
-    let sampling = availability.clone().run(gateway.clone(), clock.clone(), stop.clone());
-    tasks.spawn_essential("sample_availability", sampling);
+    let availability = sample_availability(&gateway, &context);
 
     let trust = Arc::new(watched_trust(&context, "pool.ca_file", &config.pool.ca_file)?);
     let data = ui::DataSources {
@@ -149,9 +146,18 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         file: RoutesFileWatch(file),
         services: ServicesWatch(services),
         availability,
-        clock,
+        clock: context.clock.clone(),
     };
     Ok(serve(state, dashboard, &context))
+}
+
+/// Starts the task that records the availability of the upstreams.
+fn sample_availability(gateway: &Gateway, context: &Context<Settings>) -> Availability {
+    let availability = Availability::open(&context.config.base.data_dir);
+    let clock = context.clock.clone();
+    let sampling = availability.clone().run(gateway.clone(), clock, context.stop.clone());
+    context.tasks.spawn_essential("sample_availability", sampling);
+    availability
 }
 
 /// Divides the routes between the listeners.
@@ -230,7 +236,7 @@ fn start_async_calls(rpc: &Rpc, context: &Context<Settings>) -> Result<AsyncCall
     let webhooks = webhook_client(context)?;
     let async_calls = AsyncCalls::new(rpc.clone(), webhooks, vault);
     let worker = Worker {
-        is_token_rejected: crate::notices::watch_service_token(&context.health),
+        is_token_rejected: notices::watch_service_token(&context.health),
         async_calls: async_calls.clone(),
         clock: context.clock.clone(),
         budget: context.budget().clone(),

@@ -44,15 +44,24 @@ impl HeaderMutations {
     }
 }
 
-/// Replaces `prefix`, with which `target` must start, by `new`. A path that equals `prefix` becomes
-/// exactly `new`, with or without a trailing slash.
+/// Replaces `prefix`, with which `target` must start, by `new`. A trailing slash of `new` is ignored.
 pub(crate) fn replace_prefix(
     target: &PathAndQuery,
     prefix: &str,
     new: &str,
 ) -> Option<PathAndQuery> {
     let rest = target.as_str().get(prefix.len()..)?;
-    let new = if rest.starts_with('/') { new.trim_end_matches('/') } else { new };
+    let new = new.trim_end_matches('/');
+    let slash = if new.is_empty() && !rest.starts_with('/') { "/" } else { "" };
+    PathAndQuery::from_maybe_shared(Bytes::from([new, slash, rest].concat())).ok()
+}
+
+/// Like [`replace_prefix`], but a path that equals `prefix` gets the trailing slash of `new`.
+pub(crate) fn replace_path(target: &PathAndQuery, prefix: &str, new: &str) -> Option<PathAndQuery> {
+    let rest = target.as_str().get(prefix.len()..)?;
+    if rest.starts_with('/') {
+        return replace_prefix(target, prefix, new);
+    }
     PathAndQuery::from_maybe_shared(Bytes::from([new, rest].concat())).ok()
 }
 
@@ -82,7 +91,7 @@ pub(crate) fn redirect(
         false => to.host.as_deref(),
     };
     let new = redirect.path_prefix.as_deref();
-    let path = new.and_then(|new| replace_prefix(target, prefix, new));
+    let path = new.and_then(|new| replace_path(target, prefix, new));
     let path = path.as_ref().unwrap_or(target);
     // Without a host, the location must be relative.
     let location = match redirect.host.as_deref().or(requested_host) {
@@ -107,7 +116,7 @@ mod tests {
         };
         assert_eq!(replaced("/shop/cart?a=b", "/shop", "/v2"), "/v2/cart?a=b");
         assert_eq!(replaced("/shop", "/shop", "/"), "/");
-        assert_eq!(replaced("/shop?x", "/shop", "/v2/"), "/v2/?x");
+        assert_eq!(replaced("/shop?x", "/shop", "/v2/"), "/v2?x");
         assert_eq!(replaced("/shop/", "/shop", "/v2"), "/v2/");
         assert_eq!(replaced("/cart", "", "/v2"), "/v2/cart");
     }

@@ -25,7 +25,7 @@ use crate::limits::auth_checks::AuthCheckLimit;
 use crate::limits::route_limits::RouteLimits;
 use crate::limits::shared_limits::{Demand, QuotaShare, ROUND_INTERVAL};
 use crate::message::fixed_response::FixedResponse;
-use crate::message::rewrite::{HeaderMutations, replace_prefix};
+use crate::message::rewrite::{HeaderMutations, replace_path, replace_prefix};
 use crate::message::target::{TargetError, normalize_path, strip_trailing_dot};
 use crate::metrics::RequestSeries;
 use crate::route_auth::RouteAuth;
@@ -399,6 +399,7 @@ impl Route {
     fn upstream_target(&self, path: &RoutePath, requested: &PathAndQuery) -> Option<PathAndQuery> {
         let new = self.spec.rewrite.as_ref().and_then(|rewrite| rewrite.path_prefix.as_deref());
         match new {
+            Some(new) if self.spec.exact_path => replace_path(requested, path.matched(), new),
             Some(new) => replace_prefix(requested, path.matched(), new),
             None if self.spec.strip_prefix => replace_prefix(requested, path.matched(), "/"),
             None => Some(requested.clone()),

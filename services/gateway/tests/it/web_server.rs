@@ -170,7 +170,8 @@ async fn new_redirect_loop_is_rejected_and_stored_one_affects_no_other_route() {
 #[tokio::test]
 async fn redirect_and_rewrite_add_or_remove_trailing_slash() {
     let backend = Backend::always("ok").await;
-    let mut routes = route("app", "/app", &backend, "rewrite.path_prefix = '/v2/'");
+    let mut routes =
+        route("app", "/app", &backend, "exact_path = true\nrewrite.path_prefix = '/v2/'");
     for (name, from, to) in [("add", "/a", "/a/"), ("remove", "/b/", "/b")] {
         routes += &format!("[routes.{name}]\nmatch.path_prefix = '{from}'\nexact_path = true\n");
         routes += &format!("redirect.path_prefix = '{to}'\n");
