@@ -49,7 +49,7 @@ use crate::routing::table::{DASHBOARD, RouteTable, SERVICES};
 use crate::rpc::Rpc;
 use crate::rpc::async_calls::{AsyncCalls, Vault, Worker};
 use crate::rpc::schema::Schemas;
-use crate::sites::{SiteUpdater, Sites};
+use crate::sites::{SiteUpdater, Sites, wait_for_uncached, watch_stored};
 use crate::ui::{self, Dashboard};
 use crate::upstream::address::{host_and_port, parse_url};
 use crate::upstream::exposure::Audience;
@@ -59,7 +59,7 @@ use crate::upstream::pool::trust::RouteTrusts;
 use crate::upstream::static_endpoints::StaticEndpoints;
 use crate::upstream::{UpstreamSettings, Upstreams, node_monitor};
 
-/// Time that the start waits for the stored sites, so that no route serves a host before its site.
+/// Time that the start waits for the current version of the stored sites.
 const SITES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs `quartet-gateway` with the arguments and environment of this process.
@@ -80,12 +80,8 @@ pub fn start(context: Context<Config>) -> impl Future<Output = Result<Service, S
 }
 
 async fn start_service(context: Context<Settings>) -> Result<Service, StartError> {
-    context.faces.set([(DASHBOARD, ui::error_page as Render)]);
-    context.check_options(&["/v1/"]);
+    configure_chassis(&context);
     let config = &context.config;
-    if config.is_public_https() {
-        context.listeners().set_public_https();
-    }
     let etcd = config.base.coordinator.client(&context)?;
     let tasks = &context.tasks;
     let stop = &context.stop;
@@ -93,14 +89,18 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let mirrors = prefixes.map(|prefix| watch_prefix(etcd.as_ref(), prefix, &context));
     staleness::start(mirrors.iter().flatten().map(Mirror::watch).collect(), &context);
     let [registrations, methods, routes, clusters] = mirrors;
-    let discovery = registrations.as_ref().map(|mirror| discover(mirror, &context));
+    let discovery = registrations.as_ref().map(|mirror| Discovery::of(mirror, tasks, stop.clone()));
     let services = discovery.as_ref().map(Discovery::watch);
     let (methods, mut routes, sites) = start_registries(etcd.as_ref(), methods, routes, &context);
     let (clusters, prober) = ClusterFilter::new(clusters.as_ref().map(Mirror::watch), &context);
 
-    let gateway = build_gateway(&context)?;
+    let trust = Arc::new(watched_trust(&context, "pool.ca_file", &config.pool.ca_file)?);
+    let gateway = build_gateway(Arc::clone(&trust), &context)?;
     let file = watch_routes_file(&context)?;
     let sites = Box::pin(start_sites(sites, etcd.clone(), file.clone(), &context)).await?;
+    if let Some(discovery) = discovery.clone() {
+        await_coordinator(discovery, &sites, &context);
+    }
     let (dns, resolver) = DnsResolver::new();
     tasks.spawn_until("resolve_names", stop.clone(), resolver);
     let sources = Sources {
@@ -110,6 +110,8 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         upstream_updates: discovery::update_counter(&context.metrics),
         registrations: registrations.as_ref().map(Mirror::watch),
         routes: routes.watch(),
+        are_sites_loaded: sites.is_loaded.subscribe(),
+        applied_routes: Arc::default(),
         applied_revision: routes.wait_for_applier(),
         file: file.clone(),
         dns,
@@ -121,7 +123,6 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     maintain_upstreams(&gateway, sources, prober, &context).await;
     let availability = sample_availability(&gateway, &context);
 
-    let trust = Arc::new(watched_trust(&context, "pool.ca_file", &config.pool.ca_file)?);
     let data = ui::DataSources {
         gateway: gateway.for_audience(api_audience(&context)),
         routes: routes.clone(),
@@ -149,6 +150,14 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         clock: context.clock.clone(),
     };
     Ok(serve(state, dashboard, &context))
+}
+
+fn configure_chassis(context: &Context<Settings>) {
+    context.faces.set([(DASHBOARD, ui::error_page as Render)]);
+    context.check_options(&["/v1/"]);
+    if context.config.is_public_https() {
+        context.listeners().set_public_https();
+    }
 }
 
 /// Starts the task that records the availability of the upstreams.
@@ -271,14 +280,16 @@ fn start_registries(
     let methods = invalid.with(&["methods"]);
     let routes = invalid.with(&["routes"]);
     let features = context.config.features();
+    let method_keys = method_mirror.as_ref().map(Mirror::watch);
+    let route_keys = route_mirror.as_ref().map(Mirror::watch);
     let methods =
-        Registry::start(etcd.cloned(), method_mirror, METHOD_KEYS, features, methods, tasks, stop);
+        Registry::start(etcd.cloned(), method_keys, METHOD_KEYS, features, methods, tasks, stop);
     let routes =
-        Registry::start(etcd.cloned(), route_mirror, ROUTE_KEYS, features, routes, tasks, stop);
-    let site_mirror = watch_prefix(etcd, SITE_KEYS, context);
+        Registry::start(etcd.cloned(), route_keys, ROUTE_KEYS, features, routes, tasks, stop);
+    let directory = &context.config.base.data_dir;
+    let site_keys = etcd.map(|etcd| watch_stored(etcd.clone(), directory, &tasks_of(context)));
     let sites = invalid.with(&["sites"]);
-    let sites =
-        Registry::start(etcd.cloned(), site_mirror, SITE_KEYS, features, sites, tasks, stop);
+    let sites = Registry::start(etcd.cloned(), site_keys, SITE_KEYS, features, sites, tasks, stop);
     notices::watch_definitions(&context.health, &routes, &methods, &sites);
     (methods, routes, sites)
 }
@@ -295,16 +306,21 @@ async fn start_sites(
     let environment = Environment {
         node: context.node.clone(),
         data_dir: config.base.data_dir.clone(),
-        etcd,
+        etcd: etcd.clone(),
         clock: context.clock.clone(),
-        tasks: Tasks { tracker: context.tasks.clone(), stop: context.stop.clone() },
+        tasks: tasks_of(context),
         file_watcher: file_watcher.clone(),
         metrics: context.metrics.clone(),
     };
     let acme = Acme::start(&config.acme, environment).await.map_err(StartError::new)?;
     let mut stored = registry.watch();
-    // Without a coordinator, the channel is closed.
-    let _ = tokio::time::timeout(SITES_TIMEOUT, stored.wait_for(|sites| sites.revision > 0)).await;
+    if let Some(etcd) = &etcd {
+        let has_file_routes = !file.borrow().routes.is_empty();
+        let _ = tokio::time::timeout(SITES_TIMEOUT, stored.wait_for(|sites| sites.connected)).await;
+        if has_file_routes {
+            wait_for_uncached(etcd, &mut stored).await;
+        }
+    }
     let applied_revision = registry.wait_for_applier();
     let listeners = config.site_listeners(context.listeners().client_listeners());
     let sites = Arc::new(Sites::new(registry, listeners, acme, context.clock.clone()));
@@ -316,21 +332,22 @@ async fn start_sites(
     Ok(sites)
 }
 
-/// Starts service discovery. The node becomes ready once the coordinator has responded, or is
+/// Makes the node ready once the coordinator has returned the services and the sites, or is
 /// unavailable and the disk cache has data.
-fn discover(mirror: &Mirror, context: &Context<Settings>) -> Discovery {
-    let tasks = &context.tasks;
-    let stop = context.stop.clone();
-    let discovery = Discovery::of(mirror, tasks, stop.clone());
+fn await_coordinator(discovery: Discovery, sites: &Sites, context: &Context<Settings>) {
     let check =
         context.health.check("coordinator", "waiting for the first response from the coordinator");
-    let loading = discovery.clone();
-    tasks.spawn_until("await_discovery", stop, async move {
-        loading.ready().await;
+    let mut are_sites_loaded = sites.is_loaded.subscribe();
+    context.tasks.spawn_until("await_discovery", context.stop.clone(), async move {
+        discovery.ready().await;
+        let mut services = discovery.watch();
+        tokio::select! {
+            _ = are_sites_loaded.wait_for(|is_loaded| *is_loaded) => (),
+            _ = services.wait_for(|services| !services.connected) => (),
+        }
         // The last known state is served from now on, even without the coordinator.
         check.pass();
     });
-    discovery
 }
 
 /// Starts exchanging the demand for global rate limits with the other gateways.
@@ -356,7 +373,10 @@ fn start_shared_limits(
 }
 
 /// Builds the shared state, without any endpoints yet.
-fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
+fn build_gateway(
+    trust: Arc<TlsConfig>,
+    context: &Context<Settings>,
+) -> Result<Gateway, StartError> {
     let config = &context.config;
     let features = config.features();
     let metrics = Metrics::new(&context.metrics);
@@ -364,11 +384,11 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
         route_trusts: RouteTrusts::new(config.pool.ca_file.clone(), context.file_watcher().clone()),
         metrics: metrics.clone(),
         pool: config.pool.settings(),
-        trust: Arc::new(watched_trust(context, "pool.ca_file", &config.pool.ca_file)?),
+        trust,
         breaker: config.breaker.settings(),
         budget: config.retry_budget.settings(),
         max_in_flight: config.max_in_flight_per_service,
-        tasks: Tasks { tracker: context.tasks.clone(), stop: context.stop.clone() },
+        tasks: tasks_of(context),
         services: &SERVICES,
         operations: Arc::new(OperationCatalog::new(&SERVICES)),
         coordinator_ports: coordinator_ports(config),
@@ -399,6 +419,10 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
     let gateway = Gateway { shared: Arc::new(shared), audience: Audience::Trusted };
     notices::watch_signing_keys(&context.health, &gateway);
     Ok(gateway)
+}
+
+fn tasks_of(context: &Context<Settings>) -> Tasks {
+    Tasks { tracker: context.tasks.clone(), stop: context.stop.clone() }
 }
 
 fn coordinator_ports(config: &Settings) -> Vec<u16> {

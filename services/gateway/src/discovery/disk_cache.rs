@@ -43,14 +43,22 @@ pub(crate) fn watch_prefix(
     tasks: &TaskTracker,
     stop: &CancellationToken,
 ) -> Mirror {
-    if directory.as_os_str().is_empty() {
+    let Some(file) = file_of(prefix, directory) else {
         return Mirror::start(etcd, prefix, tasks, stop.clone());
-    }
-    let name = prefix.trim_end_matches('/').replace('/', "-");
-    let file = directory.join(name).with_extension("json");
+    };
     let mirror = Mirror::resume(read(&file), etcd, prefix, tasks, stop.clone());
     tasks.spawn_essential("persist_mirror", persist(mirror.watch(), file, stop.clone()));
     mirror
+}
+
+/// Reads the cached snapshot of a prefix. Its revision is 0 if there is none.
+pub(crate) fn cached(prefix: &str, directory: &Path) -> Snapshot {
+    file_of(prefix, directory).as_deref().map(read).unwrap_or_default()
+}
+
+fn file_of(prefix: &str, directory: &Path) -> Option<PathBuf> {
+    let name = prefix.trim_end_matches('/').replace('/', "-");
+    (!directory.as_os_str().is_empty()).then(|| directory.join(name).with_extension("json"))
 }
 
 /// Writes each new snapshot to `file`. Runs until the sender is dropped, so that the final state is

@@ -58,7 +58,10 @@ pub(crate) struct Sources {
     /// The keys from which `services` is decoded.
     pub registrations: Option<watch::Receiver<Arc<Snapshot>>>,
     pub routes: watch::Receiver<Arc<Documents<RouteSpec>>>,
-    /// The revision of the stored routes that the route table contains.
+    pub are_sites_loaded: watch::Receiver<bool>,
+    /// The stored routes that the route table contains.
+    pub applied_routes: Arc<Documents<RouteSpec>>,
+    /// The revision of `applied_routes`.
     pub applied_revision: watch::Sender<i64>,
     pub file: watch::Receiver<Arc<FileContents>>,
     pub dns: DnsResolver,
@@ -95,6 +98,7 @@ pub(crate) async fn run(gateway: Gateway, mut sources: Sources, stop: Cancellati
                 () = changed(sources.shares.published.as_mut()) => sources.update_shares(&gateway, Trigger::Change),
                 () = changed(sources.services.as_mut()) => sources.apply_registrations(&gateway),
                 () = changed(Some(&mut sources.routes)) => break,
+                () = changed(Some(&mut sources.are_sites_loaded)) => break,
                 () = changed(Some(&mut sources.file)) => break,
                 () = changed(Some(&mut sources.dns.found)) => break,
                 () = sources.clusters.changed() => break,
@@ -119,7 +123,7 @@ impl Sources {
     pub(crate) fn apply(&mut self, gateway: &Gateway) {
         // The registries are read after this, so their changes up to here are applied.
         self.take_changed_services();
-        let stored = self.routes.borrow_and_update().clone();
+        let stored = self.stored_routes();
         let file = self.file.borrow_and_update().clone();
         let routes = patterns::correct(merge_routes(&file, &stored.entries));
         let services = self.services();
@@ -162,6 +166,16 @@ impl Sources {
         gateway.shared.table.load().retire_deleted(&table);
         gateway.shared.table.store(Arc::new(table));
         self.applied_revision.send_replace(stored.revision);
+    }
+
+    /// Returns the stored routes to serve. They wait for the sites, which may require HTTPS. Routes
+    /// from the disk cache do not, because the cached sites are already in effect.
+    fn stored_routes(&mut self) -> Arc<Documents<RouteSpec>> {
+        let latest = self.routes.borrow_and_update().clone();
+        if *self.are_sites_loaded.borrow_and_update() || !latest.connected {
+            self.applied_routes = latest;
+        }
+        Arc::clone(&self.applied_routes)
     }
 
     /// Rebuilds the upstreams of the services whose registrations have changed.

@@ -19,7 +19,7 @@ use chassis::extract::{MergePatch, decode_json};
 use chassis::problem::Problem;
 use chassis::resource::{ETag, WriteCheck, WriteOptions};
 use client::Outcome;
-use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, TxnOp, TxnRequest};
+use client::etcd::{Compare, DeleteRequest, Etcd, PutRequest, Snapshot, TxnOp, TxnRequest};
 use http::StatusCode;
 use runtime::Spawn as _;
 use serde::Serialize;
@@ -244,11 +244,11 @@ pub(crate) trait Document:
 }
 
 impl<T: Document> Registry<T> {
-    /// Starts loading the documents under `prefix` from `mirror`. Without a coordinator, the
+    /// Starts loading the documents under `prefix` from `snapshots`. Without a coordinator, the
     /// registry stays empty. The `invalid` gauge counts the ignored documents.
     pub(crate) fn start(
         etcd: Option<Etcd>,
-        mirror: Option<Mirror>,
+        snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
         prefix: &'static str,
         features: Features,
         invalid: Gauge,
@@ -256,9 +256,9 @@ impl<T: Document> Registry<T> {
         stop: &CancellationToken,
     ) -> Self {
         let (publish, documents) = watch::channel(Arc::default());
-        if let Some(mirror) = mirror {
+        if let Some(snapshots) = snapshots {
             tasks.spawn_until("follow_registry", stop.clone(), async move {
-                follow(mirror.watch(), prefix, features, invalid, publish).await;
+                follow(snapshots, prefix, features, invalid, publish).await;
             });
         }
         Self { prefix, etcd, features, documents, applied_revision: None, context_check: None }

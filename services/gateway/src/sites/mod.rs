@@ -3,6 +3,7 @@
 //! One task merges the stored sites with those of the routes file, which override them.
 
 mod listeners;
+mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,6 +22,7 @@ use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
 pub(crate) use self::listeners::SiteListeners;
+pub(crate) use self::stored::{wait_for_uncached, watch_stored};
 use crate::acme::{Acme, Certificates, HostStatus};
 use crate::message::target;
 use crate::routing::registry::{Documents, Registry};
@@ -40,6 +42,8 @@ pub(crate) struct Sites {
     pub registry: Registry<SiteSpec>,
     pub listeners: SiteListeners,
     pub acme: Acme,
+    /// Becomes true when the sites that the coordinator has returned are in effect.
+    pub is_loaded: watch::Sender<bool>,
     issued: watch::Receiver<Certificates>,
     table: ArcSwap<SiteTable>,
     /// The only state that a request reads on a gateway without sites.
@@ -59,6 +63,7 @@ impl Sites {
             listeners,
             issued: acme.certificates(),
             acme,
+            is_loaded: watch::Sender::new(false),
             table: ArcSwap::default(),
             is_empty: AtomicBool::new(true),
             clock,
@@ -197,5 +202,8 @@ impl SiteUpdater {
         sites.table.store(Arc::new(SiteTable { specs, file, headers }));
         sites.acme.set_hosts(&acme_hosts);
         self.applied_revision.send_replace(stored.revision);
+        if stored.connected {
+            sites.is_loaded.send_if_modified(|is_loaded| !std::mem::replace(is_loaded, true));
+        }
     }
 }

@@ -49,6 +49,7 @@ mod route_auth;
 mod route_tls;
 mod routes;
 mod routes_file;
+mod site_loading;
 mod sites;
 mod span_details;
 mod stored_definitions;
