@@ -3,7 +3,7 @@
 # are those of unittest. Needs Pebble, HAProxy and openssl.
 #
 # Parts:
-#   standalone  one gateway: restart, renewal, and a CA that is down or has lost the account
+#   standalone  one gateway: restart, renewal, and a CA that is down, hangs or has lost the account
 #   cluster     three gateways with tokens: one order per host, a killed lock holder, renewal, a coordinator outage
 
 services=(coordinator gateway)

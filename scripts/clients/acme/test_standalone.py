@@ -1,5 +1,7 @@
 """One gateway without a coordinator."""
 
+import signal
+
 from .fixture import HOST, AcmeTest
 from .servers import wait_for
 
@@ -31,6 +33,20 @@ class Standalone(AcmeTest):
         self.wait_for_certificates()
         wait_for("the log has the cause", lambda: "validation failed" in self.nodes[GATEWAY].log.read_text())
         self.assertIn('gateway_acme_hosts{state="missing"} 20', self.metrics(GATEWAY))
+
+    def test_hanging_ca_delays_only_new_site(self) -> None:
+        pebble = self.servers.start_pebble()
+        self.set_sites([HOST])
+        self.start([self.gateway(GATEWAY)])
+        first = self.wait_for_certificates()
+        pebble.send_signal(signal.SIGSTOP)
+        self.set_sites([HOST, "second.test"])
+        self.restart(GATEWAY)
+        self.assertEqual(self.certificates(), first)
+        wait_for("the attempt times out", lambda: "backing off" in self.nodes[GATEWAY].log.read_text())
+        pebble.send_signal(signal.SIGCONT)
+        self.wait_for_certificates("second.test")
+        self.assertEqual(self.certificates(), first)
 
     def test_site_survives_outage_of_ca_that_loses_account(self) -> None:
         pebble = self.servers.start_pebble(lifetime_seconds=50)

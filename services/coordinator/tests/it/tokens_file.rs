@@ -114,6 +114,23 @@ async fn route_key_cannot_be_changed_with_plain_write_token() {
     assert_eq!(delete.json()["deleted"], 1);
 }
 
+#[tokio::test]
+async fn site_and_acme_keys_cannot_be_changed_with_plain_write_token() {
+    let (server, _file) = start().await;
+    for key in ["quartet/sites/shop.test", "quartet/acme/challenges/token"] {
+        for (token, method, expected) in [
+            ("service", "PUT", 201),
+            ("plain", "PUT", 403),
+            ("plain", "DELETE", 403),
+            ("short", "PUT", 403),
+        ] {
+            let line = format!("{method} /v1/kv/{key}");
+            let response = send(&server, token, &line, &json!({})).await;
+            assert_eq!(response.status, expected, "{token}: {line}");
+        }
+    }
+}
+
 /// The routes that show no keys or leases. A watch reports its rejection inside the stream.
 const OPEN: &[&str] = &[
     "/livez",

@@ -6,8 +6,10 @@ use testkit::{FakeEtcd, eventually};
 
 use crate::route_tls::write_certificate;
 use crate::support::proxy::{Proxy, route};
-use crate::support::raw::{exchange, get, status};
-use crate::support::{Backend, http, http2};
+use crate::support::raw::{RawClient, exchange, get, status};
+use crate::support::{Backend, Reply, http, http2};
+use crate::upgrades::switch;
+use crate::web_server::HASH;
 
 const HEADERS: &str = "[sites.'GW.test.']\nresponse_headers.X-Site = 'yes'\n";
 const HTTPS_ONLY: &str =
@@ -74,6 +76,32 @@ async fn headers_are_on_responses_of_every_layer() {
     }
     let response = http2().get(proxy.url("/app")).send().await.unwrap();
     assert_eq!(response.headers()["x-site"], "address");
+}
+
+#[tokio::test]
+async fn headers_are_on_rejections_preflights_and_upgrades() {
+    let backend = Backend::start(|_| Reply::ThenEcho(switch("websocket"))).await;
+    let mut routes = route("app", "/app", &backend, "max_body_bytes = 1\ncors.origins = ['*']");
+    routes += &route("login", "/login", &backend, &format!("auth.basic.users.ada = '{HASH}'"));
+    routes += "[routes.once]\nmatch.path_prefix = '/once'\nrespond.body = 'ok'\n\
+               policy.rate_limit = { requests = 1, per_seconds = 86400 }\n";
+    routes += HEADERS;
+    let proxy = Proxy::start(&routes).await;
+    for (line, headers, expected) in [
+        ("GET /app", "connection: upgrade\r\nupgrade: websocket\r\n", 101),
+        ("OPTIONS /app", "origin: https://a.test\r\naccess-control-request-method: GET\r\n", 204),
+        ("GET /login", "", 401),
+        ("POST /app", "content-length: 2\r\nexpect: 100-continue\r\n", 413),
+        ("GET /once", "", 200),
+        ("GET /once", "", 429),
+        ("GET /app", "", 502),
+    ] {
+        let mut client = RawClient::connect(&proxy.gateway.url).await;
+        client.send(format!("{line} HTTP/1.1\r\nhost: gw.test\r\n{headers}\r\n")).await;
+        let head = client.read_head().await;
+        assert_eq!(status(&head), expected, "{head}");
+        assert_eq!(head.matches(SITE_HEADER).count(), 1, "{head}");
+    }
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use crate::support::{Backend, Reply, gateway, gateway_with, upstream};
 const UPGRADE: &str = "GET /broker/ws HTTP/1.1\r\nhost: gw.test\r\nconnection: keep-alive, Upgrade\r\n\
                        upgrade: websocket\r\nsec-websocket-key: x\r\n\r\n";
 
-fn switch(protocol: &str) -> Vec<u8> {
+pub(crate) fn switch(protocol: &str) -> Vec<u8> {
     format!(
         "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: {protocol}\r\n\
          sec-websocket-accept: y\r\n\r\n"

@@ -13,7 +13,7 @@ use crate::support::raw::status;
 use crate::support::{Backend, http};
 
 /// The hash of `secret`.
-const HASH: &str = "$2y$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a";
+pub(crate) const HASH: &str = "$2y$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a";
 
 fn login(credentials: &str) -> String {
     format!("authorization: Basic {}\r\n", STANDARD.encode(credentials))

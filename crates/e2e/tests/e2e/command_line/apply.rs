@@ -82,6 +82,24 @@ fn export_is_applied_as_no_op_and_recreates_everything() {
 }
 
 #[test]
+fn site_is_edited_exported_and_recreated() {
+    let cluster = start();
+    cluster.ok(&["site", "put", "*.Shop.Test.", "--require-https"]);
+    cluster.ok(&["site", "put", "*.shop.test", "--response-header", "x-frame-options=DENY"]);
+    let site = cluster.json(&["site", "show", "*.shop.test"]);
+    assert_eq!(site["require_https"], true);
+    assert_eq!(site["response_headers"]["x-frame-options"], "DENY");
+    assert!(cluster.ok(&["site", "ls"]).contains("*.shop.test"));
+
+    let exported = cluster.ok(&["export"]);
+    assert_eq!(cluster.apply(&exported, &[]), "0 created, 0 updated, 1 unchanged\n");
+    cluster.ok(&["site", "rm", "*.shop.test"]);
+    assert!(cluster.error(&["site", "show", "*.shop.test"]).contains("does not exist"));
+    cluster.apply(&exported, &[]);
+    assert_eq!(cluster.json(&["site", "show", "*.shop.test"]), site);
+}
+
+#[test]
 fn removal_of_empty_table_is_shown_and_doctor_names_open_canary() {
     const ROUTE: &str = "[routes.shop]\nmatch.path_prefix = '/shop'\nservice = 'shop'\n";
     let cluster = start();
