@@ -159,6 +159,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn stored_key_check_identifies_its_service_token() {
+        let json = include_str!("../../../tests/fixtures/async-call-v1.json");
+        for (secret, authorization) in
+            [("Bearer service", Some("Bearer user")), ("Bearer other", None)]
+        {
+            let mut stored: StoredCall = serde_json::from_str(json).unwrap();
+            let secret = HeaderValue::from_static(secret);
+            let token = TokenFile::new(secret.clone(), move || Ok(secret.clone()));
+            let vault = Vault { service_token: Some(token), authenticates: true };
+            assert_eq!(vault.lacks_key(&stored), authorization.is_none());
+            let opened = vault.open(&mut stored, Some("owner")).ok().flatten();
+            assert_eq!(opened, authorization.map(HeaderValue::from_static));
+        }
+    }
+
+    #[test]
     fn calls_of_previous_and_next_service_token_open_after_reload() {
         let [old, new, user] = ["old", "new", "user"].map(HeaderValue::from_static);
         let stored_with = |secret: &HeaderValue| {
