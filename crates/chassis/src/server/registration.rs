@@ -134,7 +134,15 @@ impl CoordinatorSettings {
         if let Some(token) = context.token_file("coordinator.token_file", &self.token_file)? {
             etcd.set_token_file(&token);
         }
-        Ok(Some(etcd))
+        if self.user.is_empty() || self.password_file.is_empty() {
+            return Ok(Some(etcd));
+        }
+        let initial = read_credentials(self)?;
+        let settings = self.clone();
+        let watcher = context.file_watcher();
+        Ok(Some(
+            etcd.with_password_file(initial, watcher, move || Ok(read_credentials(&settings)?)),
+        ))
     }
 
     /// Checks the URLs and files that [`Self::client`] reads.
@@ -226,6 +234,11 @@ fn credentials(settings: &CoordinatorSettings) -> Result<Option<Credentials>, St
     if password_file.is_empty() {
         return Ok(Some(Credentials::new(user, password.reveal())));
     }
+    read_credentials(settings).map(Some)
+}
+
+fn read_credentials(settings: &CoordinatorSettings) -> Result<Credentials, StartError> {
+    let CoordinatorSettings { user, password_file, .. } = settings;
     let contents = read_text(password_file).map_err(|error| {
         let message = format!("coordinator.password_file: cannot read `{password_file}`");
         StartError::with_source(message, error)
@@ -236,7 +249,7 @@ fn credentials(settings: &CoordinatorSettings) -> Result<Option<Credentials>, St
         let message = format!("coordinator.password_file: `{password_file}` is empty");
         return Err(StartError::new(message));
     }
-    Ok(Some(Credentials::new(user, password)))
+    Ok(Credentials::new(user, password))
 }
 
 #[cfg(test)]

@@ -24,8 +24,9 @@ use serde::Serialize;
 use telemetry::trace::WithContext as _;
 
 use super::failover::{Failover, Request, Resend, decode};
+use crate::credentials::{NodeCertificate, Reload};
 use crate::http::SpanPolicy;
-use crate::{Error, Outcome};
+use crate::{BoxError, Error, Outcome};
 
 /// The gRPC status codes with which etcd reports problems of authentication.
 const INVALID_ARGUMENT: u32 = 3;
@@ -60,6 +61,36 @@ impl fmt::Debug for Credentials {
     }
 }
 
+type ReadCredentials = dyn Fn() -> Result<Credentials, BoxError> + Send + Sync;
+
+/// The credentials for the next login.
+pub(super) struct CredentialsSource {
+    current: Mutex<Credentials>,
+    /// `None` for credentials that never change.
+    read: Option<Box<ReadCredentials>>,
+}
+
+impl CredentialsSource {
+    pub(super) fn new(initial: Credentials, read: Option<Box<ReadCredentials>>) -> Arc<Self> {
+        Arc::new(Self { current: Mutex::new(initial), read })
+    }
+
+    fn current(&self) -> Credentials {
+        self.current.lock().clone()
+    }
+}
+
+impl Reload for CredentialsSource {
+    fn reload(&self, _: &[NodeCertificate]) -> Result<bool, BoxError> {
+        let Some(read) = &self.read else { return Ok(false) };
+        let renewed = read()?;
+        let mut current = self.current.lock();
+        let has_changed = *current != renewed;
+        *current = renewed;
+        Ok(has_changed)
+    }
+}
+
 /// An authentication token with the number of the login that produced it. It has no value while the
 /// cluster has authentication disabled.
 #[derive(Clone, Debug)]
@@ -81,7 +112,7 @@ type Login = Shared<BoxFuture<'static, Result<Token, Arc<Error>>>>;
 #[derive(Clone)]
 pub(super) struct Session {
     failover: Arc<Failover>,
-    credentials: Arc<Credentials>,
+    credentials: Arc<CredentialsSource>,
     /// The lock is never held across an await.
     logins: Arc<Mutex<Logins>>,
 }
@@ -95,13 +126,15 @@ struct Logins {
 
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Session").field("credentials", &self.credentials).finish_non_exhaustive()
+        f.debug_struct("Session")
+            .field("credentials", &self.credentials.current())
+            .finish_non_exhaustive()
     }
 }
 
 impl Session {
-    pub(super) fn new(failover: Arc<Failover>, credentials: Credentials) -> Self {
-        Self { failover, credentials: Arc::new(credentials), logins: Arc::default() }
+    pub(super) fn new(failover: Arc<Failover>, credentials: Arc<CredentialsSource>) -> Self {
+        Self { failover, credentials, logins: Arc::default() }
     }
 
     /// Returns a token other than `rejected`, and logs in if necessary.
@@ -129,7 +162,7 @@ impl Session {
             return login.clone();
         }
         logins.count += 1;
-        let next = log_in(Arc::clone(&self.failover), Arc::clone(&self.credentials), logins.count);
+        let next = log_in(Arc::clone(&self.failover), self.credentials.current(), logins.count);
         let next = SpanPolicy::current().apply(without_caller(next));
         let next = next.with_current_context().boxed().shared();
         // The callers poll the login too, so a node that is stopping can still log in to deregister.
@@ -141,10 +174,10 @@ impl Session {
 
 async fn log_in(
     failover: Arc<Failover>,
-    credentials: Arc<Credentials>,
+    credentials: Credentials,
     login: u64,
 ) -> Result<Token, Arc<Error>> {
-    let request = Request::new("/v3/auth/authenticate", &*credentials, Resend::Hedged)?;
+    let request = Request::new("/v3/auth/authenticate", &credentials, Resend::Hedged)?;
     let response = match failover.send(&request, decode::<AuthenticateResponse>).await {
         Ok(served) => served.into_response::<AuthenticateResponse>(),
         // Authentication is disabled. Once it is enabled, the next call is rejected and triggers a

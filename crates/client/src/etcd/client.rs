@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use url::Url;
 
-use super::auth::{self, Credentials, Session};
+use super::auth::{self, Credentials, CredentialsSource, Session};
 use super::failover::{Exchange, Failover, Request, Resend, Served, decode, erase};
 use super::kv::{
     DeleteRequest, DeleteResponse, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
@@ -19,9 +19,9 @@ use super::lease::{self, Lease, LeaseId};
 use super::watch::{WatchRequest, WatchStream};
 use super::watchdog::{Baseline, Watchdog};
 use super::{Header, kv};
-use crate::credentials::TokenFile;
+use crate::credentials::{FileWatcher, TokenFile};
 use crate::http::Config;
-use crate::{Error, TlsConfig};
+use crate::{BoxError, Error, TlsConfig};
 
 /// Client of one coordinator or etcd cluster. Clones share connections.
 ///
@@ -78,7 +78,26 @@ impl Etcd {
     /// Authenticates as `user` if the cluster has authentication enabled.
     #[must_use]
     pub fn with_credentials(self, user: Credentials) -> Self {
-        Self { session: Some(Session::new(Arc::clone(&self.failover), user)), ..self }
+        self.with_session(CredentialsSource::new(user, None))
+    }
+
+    /// Like [`Self::with_credentials`], and `watcher` replaces `user` with the result of `read`. This
+    /// item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_password_file(
+        self,
+        user: Credentials,
+        watcher: &FileWatcher,
+        read: impl Fn() -> Result<Credentials, BoxError> + Send + Sync + 'static,
+    ) -> Self {
+        let source = CredentialsSource::new(user, Some(Box::new(read)));
+        watcher.watch("coordinator.password_file", &source);
+        self.with_session(source)
+    }
+
+    fn with_session(self, source: Arc<CredentialsSource>) -> Self {
+        Self { session: Some(Session::new(Arc::clone(&self.failover), source)), ..self }
     }
 
     /// Reads a range of keys.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::Outcome;
+use client::credentials::FileWatcher;
 use client::etcd::{
     Compare, Credentials, Etcd, Mirror, RangeRequest, Registration, RegistrationConfig,
     RegistrationState, TxnOp, TxnRequest, WatchRequest,
@@ -156,6 +157,24 @@ async fn rejected_token_is_replaced_once() {
     let tokens: Vec<_> = received.iter().map(|request| request.header("authorization")).collect();
     assert_eq!(tokens, [None, Some("t.1"), None, Some("t.2")]);
     assert_eq!(received[0].body, r#"{"name":"app","password":"hunter2"}"#);
+}
+
+#[tokio::test]
+async fn login_uses_last_readable_password_file() {
+    let peer = ScriptedServer::start([ok(r#"{"token":"t.1"}"#), ok("{}")]).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_owned();
+    let watcher = FileWatcher::default();
+    let etcd = Etcd::new([peer.url()]).unwrap();
+    let etcd = etcd.with_password_file(Credentials::new("app", "old"), &watcher, move || {
+        Ok(Credentials::new("app", std::fs::read_to_string(&path)?))
+    });
+    std::fs::write(&file, "new").unwrap();
+    watcher.reload();
+    file.close().unwrap();
+    watcher.reload();
+    etcd.get(b"a").await.unwrap();
+    assert_eq!(peer.received()[0].body, r#"{"name":"app","password":"new"}"#);
 }
 
 #[tokio::test]
