@@ -18,11 +18,9 @@ pub(crate) const PUBLIC: u32 = 0o644;
 
 const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
-/// Reads a text file without its byte order mark.
+/// Reads a text file in any encoding that the services accept.
 pub(crate) fn read(path: &Path) -> anyhow::Result<String> {
-    let text =
-        fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    client::text_file::read_text(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Creates a file with `mode`, or replaces one and keeps its owner, mode and ACL. Follows symlinks.

@@ -41,6 +41,7 @@
 //! - [`peer`]: raw HTTP/1.1 connections between the nodes of a cluster.
 //! - [`resolve`]: name lookups that outlast the timeout of a connection.
 //! - [`descriptors`]: the file descriptor budget of a service's connections.
+//! - Internal: `credentials` (checks and reloads) and `text_file` (encodings).
 //! - Private: `transport` (connection pools), `tls`, `any_certificate`, `ssrf` (address filter),
 //!   `span` (tracing), `outage` (retry loops), `scan` (paging), `update` (read-modify-write),
 //!   `error` and `compat` (deprecated names).
@@ -81,6 +82,8 @@ pub mod endpoint;
 pub mod http;
 pub mod peer;
 pub mod resolve;
+#[doc(hidden)]
+pub mod text_file;
 pub mod webhook;
 
 pub mod etcd;

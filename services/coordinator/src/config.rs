@@ -331,6 +331,20 @@ impl ServiceSettings for Settings {
     }
 }
 
+/// Checks that this machine has the addresses of the DNS listener.
+pub(crate) fn check_dns_addresses(settings: &Settings) -> Result<(), StartError> {
+    for address in settings.consul.dns_addresses().map_err(StartError::new)? {
+        // The running node may hold the port.
+        if let Err(error) = std::net::UdpSocket::bind(address)
+            && error.kind() != std::io::ErrorKind::AddrInUse
+        {
+            let message = format!("consul.dns_listen: cannot listen on {address}");
+            return Err(StartError::with_source(message, error));
+        }
+    }
+    Ok(())
+}
+
 /// Rejects etcd's data directory. Starting in it would look to clients like the loss of all keys.
 fn check_not_etcd(data_dir: &Path) -> Result<(), StartError> {
     if !exists(&data_dir.join("member/snap/db")) || exists(&data_dir.join("wal")) {

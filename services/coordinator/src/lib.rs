@@ -96,7 +96,9 @@ use watch::notify::Publisher;
 /// Runs `quartet-coordinator` with the arguments and environment of the process.
 #[must_use]
 pub fn run() -> ExitCode {
-    command_line::run(|args| chassis::run_service(args, start_service))
+    command_line::run(|args| {
+        chassis::run_checked_service(args, config::check_dns_addresses, start_service)
+    })
 }
 
 /// Opens and replays the log, starts the background tasks, and returns the HTTP service.

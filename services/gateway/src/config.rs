@@ -282,6 +282,12 @@ impl ServiceSettings for Settings {
         if !problems.is_empty() {
             return Err(StartError::new(problems.join("; ")));
         }
+        let failover = self.failover.resolved().map_err(StartError::new)?;
+        for (name, datacenter) in failover.used_datacenters() {
+            datacenter.connection(&self.base.coordinator).check_files().map_err(|error| {
+                StartError::with_source(format!("failover.datacenters.{name}"), error)
+            })?;
+        }
         trust("callbacks.ca_file", &self.callbacks.ca_file)?;
         chassis::bearer("service_token_file", &self.service_token_file).map(drop)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::gateway::Name;
+use chassis::config::CoordinatorSettings;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
@@ -30,6 +31,20 @@ pub(crate) struct Datacenter {
     pub endpoints: List,
     /// Empty: use the credentials of `[coordinator]`.
     pub token_file: String,
+}
+
+impl Datacenter {
+    /// Returns the settings of `[coordinator]` with the endpoints and the token of this datacenter.
+    pub(crate) fn connection(&self, local: &CoordinatorSettings) -> CoordinatorSettings {
+        let mut settings = local.clone();
+        settings.endpoints.clone_from(&self.endpoints.0);
+        if !self.token_file.is_empty() {
+            settings.token_file.clone_from(&self.token_file);
+            // Without a user, the local password is not sent.
+            settings.user.clear();
+        }
+        settings
+    }
 }
 
 /// A list of strings. A flag or variable may give it as comma-separated text.

@@ -121,8 +121,9 @@ pub fn run() -> ExitCode {
     if args.arguments.get(1).is_some_and(|first| first == "restore") {
         restore_command::run(args.arguments)
     } else {
-        chassis::offline::run::<salvage::ReplicaData>(&args.arguments)
-            .unwrap_or_else(|| chassis::run_service(args, start_service))
+        chassis::offline::run::<salvage::ReplicaData>(&args.arguments).unwrap_or_else(|| {
+            chassis::run_checked_service(args, data_dir::check_manifest, start_service)
+        })
     }
 }
 

@@ -5,14 +5,13 @@
 //! unable to resolve the name, as with the host name of a container.
 
 use std::net::IpAddr;
+use std::path::Path;
 
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
+use client::credentials::{self, read_certificates};
+use rustls::pki_types::ServerName;
 use serde_json::Value;
 
 use super::{BaseSettings, DEFAULT_ORIGIN, Setting, address};
-use crate::text_file::read_pem;
 
 /// The key of [`BaseSettings::listen_names`], which only the loader sets.
 pub(super) const KEY: &str = "listen_names";
@@ -95,9 +94,6 @@ impl BaseSettings {
 
 /// Returns false for an unusable file, which the listener reports when it loads it.
 fn is_valid_for(certificate_file: &str, host: &str) -> bool {
-    let Ok(pem) = read_pem(certificate_file) else { return false };
-    let Ok(leaf) = CertificateDer::from_pem_slice(&pem) else { return false };
-    let Ok(parsed) = ParsedCertificate::try_from(&leaf) else { return false };
-    let Ok(name) = ServerName::try_from(host) else { return false };
-    rustls::client::verify_server_name(&parsed, &name).is_ok()
+    read_certificates(Path::new(certificate_file))
+        .is_ok_and(|chain| credentials::is_valid_for(&chain[0], host))
 }

@@ -6,10 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use crate::request_info::CommonName;
@@ -36,13 +34,6 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
     (1..=MAX_COMMON_NAME_BYTES).contains(&name.len()).then(|| name.to_owned())
-}
-
-/// Returns true if a subject alternative name matches `host`.
-pub(super) fn is_valid_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
-    let name = ServerName::try_from(host.trim_matches(['[', ']']));
-    name.is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
 }
 
 /// The serial numbers of revoked certificates.

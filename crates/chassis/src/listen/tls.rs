@@ -323,7 +323,7 @@ impl ServerTls {
     ) -> Result<(), &'static str> {
         let TlsPolicy { allowed_common_names: names, allowed_sans: hosts, .. } = &self.policy;
         let leaf = chain.first().ok_or("the client presented no certificate")?;
-        let is_valid_for = |host: &str| certificate::is_valid_for(leaf, host);
+        let is_valid_for = |host: &str| client::credentials::is_valid_for(leaf, host);
         let has_allowed_name =
             || certificate::common_name(leaf).is_some_and(|name| names.contains(&name));
         if chain.iter().any(|certificate| revoked.contains(certificate)) {

@@ -4,10 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use client::credentials::{Requirements, Usage, read_certificates};
+use client::credentials::{Requirements, Usage, is_valid_for, read_certificates};
 use rustls::pki_types::CertificateDer;
 
-use super::certificate::is_valid_for;
 use crate::context::Members;
 
 pub(super) type Chain = Vec<CertificateDer<'static>>;

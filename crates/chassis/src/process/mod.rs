@@ -16,4 +16,4 @@ mod preflight;
 mod run;
 mod signals;
 
-pub use run::{ProcessArgs, run, run_service, run_with_args};
+pub use run::{ProcessArgs, run, run_checked_service, run_service, run_with_args};

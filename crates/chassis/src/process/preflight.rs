@@ -14,7 +14,7 @@ use tokio::net::TcpSocket;
 
 use crate::auth::Authenticator;
 use crate::clock::Clock;
-use crate::config::{BaseSettings, Endpoint, Purpose, ServiceInfo};
+use crate::config::{Endpoint, Purpose, ServiceInfo};
 use crate::context::Members;
 use crate::listen::ServerTls;
 use crate::rate_limit::Policy;
@@ -65,9 +65,14 @@ pub(super) fn check(
         errors.extend(base.check_registered_address().map_err(StartError::new).err());
     }
     let is_used = |endpoint: &&Endpoint| info.is_stateful || endpoint.purpose != Purpose::Peers;
-    errors.extend(info.endpoints.iter().filter(is_used).map(check_address).filter_map(Result::err));
+    let used: Vec<&Endpoint> = info.endpoints.iter().filter(is_used).collect();
+    for (index, endpoint) in used.iter().enumerate() {
+        errors.extend(check_address(endpoint).err());
+        errors.extend(
+            used[..index].iter().find_map(|earlier| check_overlap(earlier, endpoint).err()),
+        );
+    }
     if info.is_stateful {
-        errors.extend(check_peer_address(base).err());
         errors.extend(check_data_dir(&base.data_dir).err());
     }
     errors
@@ -82,14 +87,15 @@ fn is_missing(error: &(dyn Error + 'static)) -> bool {
         || error.source().is_some_and(is_missing)
 }
 
-fn check_peer_address(
-    BaseSettings { listen, peer_listen, .. }: &BaseSettings,
-) -> Result<(), StartError> {
-    let is_wildcard = listen.ip().is_unspecified() || peer_listen.ip().is_unspecified();
-    let is_same_port = listen.port() == peer_listen.port() && listen.port() != 0;
-    if is_same_port && is_wildcard && listen.is_ipv4() == peer_listen.is_ipv4() {
+fn check_overlap(first: &Endpoint, second: &Endpoint) -> Result<(), StartError> {
+    let first_ip = first.address.ip().to_canonical();
+    let second_ip = second.address.ip().to_canonical();
+    let is_wildcard = first_ip.is_unspecified() || second_ip.is_unspecified();
+    let is_same_port = first.address.port() == second.address.port() && first.address.port() != 0;
+    if is_same_port && is_wildcard && first_ip.is_ipv4() == second_ip.is_ipv4() {
         return Err(StartError::new(format!(
-            "listen = {listen} and peer_listen = {peer_listen} overlap; use different ports"
+            "{} = {} and {} = {} overlap; use different ports",
+            first.key, first.address, second.key, second.address
         )));
     }
     Ok(())

@@ -88,9 +88,11 @@ where
     F: FnOnce(Context<C>) -> Fut,
     Fut: Future<Output = Result<Service, StartError>>,
 {
-    execute(args, |context, adapter: Adapter<C>| {
-        start(context.with_config(Arc::new(adapter.config)))
-    })
+    execute(
+        args,
+        |_| Ok(()),
+        |context, adapter: Adapter<C>| start(context.with_config(Arc::new(adapter.config))),
+    )
 }
 
 /// Like [`run_with_args`], for a service with [`ServiceSettings`].
@@ -100,10 +102,28 @@ where
     F: FnOnce(Context<S>) -> Fut,
     Fut: Future<Output = Result<Service, StartError>>,
 {
-    execute(args, |context, settings| start(context.with_config(Arc::new(settings))))
+    run_checked_service(args, |_: &S| Ok(()), start)
 }
 
-fn execute<C, F, Fut>(args: ProcessArgs, start: F) -> ExitCode
+/// Finds, without side effects, an error with which a service's start function would fail on this machine.
+type HostCheck<S> = fn(&S) -> Result<(), StartError>;
+
+/// Like [`run_service`], and `check-config` runs `check_host`. This item is internal to Quartet.
+#[doc(hidden)]
+pub fn run_checked_service<S, F, Fut>(
+    args: ProcessArgs,
+    check_host: HostCheck<S>,
+    start: F,
+) -> ExitCode
+where
+    S: ServiceSettings + Default + Serialize + DeserializeOwned,
+    F: FnOnce(Context<S>) -> Fut,
+    Fut: Future<Output = Result<Service, StartError>>,
+{
+    execute(args, check_host, |context, settings| start(context.with_config(Arc::new(settings))))
+}
+
+fn execute<C, F, Fut>(args: ProcessArgs, check_host: HostCheck<C>, start: F) -> ExitCode
 where
     C: Schema,
     F: FnOnce(Context<ServiceInfo>, C) -> Fut,
@@ -133,11 +153,16 @@ where
             suspect_settings.extend(config::secrets_warnings(&effective));
             suspect_settings.extend(config.warnings());
             let members = config.member_list();
-            let findings = match &task {
+            let mut findings = match &task {
                 Task::Healthcheck(_) => Findings::default(),
                 Task::CheckConfig(Target::OtherHost) => Findings::of_other_host(&info, &members),
                 _ => Findings::of_this_host(&info, &members, &effective),
             };
+            if task == Task::CheckConfig(Target::ThisHost)
+                && let Err(error) = check_host(&config)
+            {
+                findings.errors.push(chain(&error));
+            }
             suspect_settings.extend(findings.warnings);
             Launch {
                 info,
@@ -238,7 +263,7 @@ struct Launch {
     warnings: Vec<String>,
     /// Warnings about settings that were corrected or are probably wrong.
     suspect_settings: Vec<String>,
-    /// Errors in settings with which the node starts, but cannot reach its cluster.
+    /// Errors that fail `check-config`. Startup only logs them.
     wrong_settings: Vec<String>,
 }
 

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use client::credentials::{
-    CertificateInfo, Defect, Requirements, Usage, authority_defects, read_certificates,
+    CertificateInfo, Defect, Requirements, Usage, authority_defects, is_valid_for,
+    read_certificates,
 };
 use rustls::pki_types::CertificateDer;
 use x509_parser::parse_x509_certificate;
@@ -25,13 +26,6 @@ impl CertificateFile {
     fn read(key: &str, path: &str) -> Option<Self> {
         let chain = read(path);
         (!chain.is_empty()).then(|| Self { label: format!("{key} `{path}`"), chain })
-    }
-
-    fn is_valid_for(&self, host: &str) -> bool {
-        let hosts = [host.to_owned()];
-        let defects =
-            Requirements { hosts: &hosts, ..Requirements::default() }.defects(&self.chain);
-        !defects.iter().any(|defect| matches!(defect, Defect::WrongHost(_)))
     }
 
     fn check(
@@ -151,7 +145,7 @@ pub(super) fn check_server(
         return;
     }
     for (key, host) in advertised_hosts(base, members, effective) {
-        if !served.iter().any(|file| file.is_valid_for(&host)) {
+        if !served.iter().any(|file| is_valid_for(&file.chain[0], &host)) {
             findings.warn(format!(
                 "{} is not valid for {host}, the host of {key}; use this host's certificate, or \
                  reissue it with that name",

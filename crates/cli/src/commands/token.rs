@@ -268,6 +268,10 @@ fn add_scram_keys(path: &Path, token: &str) -> anyhow::Result<String> {
 /// Appends text, so that everything else in the file stays as it is.
 fn append(path: &Path, text: &str) -> anyhow::Result<()> {
     let _lock = atomic_file::lock(path);
+    // UTF-8 cannot be appended to UTF-16.
+    if std::fs::read(path).is_ok_and(|bytes| std::str::from_utf8(&bytes).is_err()) {
+        atomic_file::write(path, &atomic_file::read(path)?, atomic_file::PRIVATE)?;
+    }
     let mut open = OpenOptions::new();
     let file = open.create(true).append(true).mode(0o600).open(path);
     let mut file = file.with_context(|| format!("cannot write {}", path.display()))?;
@@ -319,6 +323,15 @@ fn list(file: &TokenFile, output: Output) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn utf16_file_stays_readable_after_append() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("tokens.toml");
+        std::fs::write(&path, b"\xFF\xFE#\0a\0").unwrap();
+        append(&path, "#b").unwrap();
+        assert_eq!(atomic_file::read(&path).unwrap(), "#a\n#b");
+    }
 
     #[test]
     fn shared_name_needs_selection() {

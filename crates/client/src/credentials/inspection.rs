@@ -135,7 +135,9 @@ fn usage_defect(leaf: &CertificateDer<'_>, usage: Usage) -> Option<Defect> {
     }
 }
 
-fn is_valid_for(leaf: &CertificateDer<'_>, host: &str) -> bool {
+/// Returns true if a certificate names `host`, which is a DNS name or an IP address.
+#[must_use]
+pub fn is_valid_for(leaf: &CertificateDer<'_>, host: &str) -> bool {
     let Ok(leaf) = EndEntityCert::try_from(leaf) else { return false };
     let name = ServerName::try_from(host.trim_matches(['[', ']']));
     name.is_ok_and(|name| leaf.verify_is_valid_for_subject_name(&name).is_ok())

@@ -21,6 +21,7 @@ pub(crate) use client_certificate::ClientCertificate;
 pub use expiry::{LoadedCertificate, ReportedCertificate};
 pub use inspection::{
     CertificateInfo, Defect, Requirements, Usage, authority_defects, check_replacement,
+    is_valid_for,
 };
 pub use pem::{read_certificates, read_certified_key};
 pub(crate) use sessions::Sessions;

@@ -15,12 +15,9 @@ pub(super) fn file_error(path: &Path, problem: &str) -> Error {
     Error::invalid(format!("{}: {problem}", path.display()))
 }
 
-/// Reads a PEM file. The parser accepts CRLF, but would skip a block behind a byte order mark.
-/// Concatenated files can have one in front of every block.
 fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
-    let bytes = std::fs::read(path)
-        .map_err(|error| file_error(path, "cannot read the file").because(error))?;
-    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
+    crate::text_file::read_pem(path)
+        .map_err(|error| file_error(path, "cannot read the file").because(error))
 }
 
 /// Reads the certificates of a PEM file, which must have at least one.

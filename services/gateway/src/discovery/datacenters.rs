@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::coordinator::SERVICE_PREFIX;
-use chassis::config::CoordinatorSettings;
 use chassis::{Context, StartError};
 use client::etcd::{ChangedKeys, Discovery, Mirror, Services};
 use futures_util::future::select_all;
@@ -15,7 +14,7 @@ use tokio::sync::watch;
 
 use super::{add_instances, changed, routable};
 use crate::config::Settings;
-use crate::failover_settings::{Datacenter, FailoverSettings};
+use crate::failover_settings::FailoverSettings;
 use crate::upstream::failover::RemoteSpec;
 use crate::upstream::{UpstreamSpec, UpstreamSpecs};
 
@@ -44,7 +43,7 @@ impl Datacenters {
         let mut mirrors = BTreeMap::new();
         let mut changed_services = Vec::new();
         for (name, datacenter) in settings.used_datacenters() {
-            let connection = connection(datacenter, &context.config.base.coordinator);
+            let connection = datacenter.connection(&context.config.base.coordinator);
             let etcd = connection.client(context).map_err(|error| {
                 StartError::with_source(format!("failover.datacenters.{name}"), error)
             })?;
@@ -132,18 +131,6 @@ impl RemoteRegistries<'_> {
             spec.remote.push(RemoteSpec { datacenter: datacenter.clone(), endpoints });
         }
     }
-}
-
-/// Returns the settings of `[coordinator]` with the endpoints and the token of `datacenter`.
-fn connection(datacenter: &Datacenter, local: &CoordinatorSettings) -> CoordinatorSettings {
-    let mut settings = local.clone();
-    settings.endpoints.clone_from(&datacenter.endpoints.0);
-    if !datacenter.token_file.is_empty() {
-        settings.token_file.clone_from(&datacenter.token_file);
-        // Without a user, the local password is not sent.
-        settings.user.clear();
-    }
-    settings
 }
 
 /// Adds a metric and a notice, which does not affect readiness, for the state of the watches.

@@ -168,6 +168,16 @@ impl DataDir {
     }
 }
 
+/// Runs the checks of a start that need only the manifest. Writes nothing.
+pub(crate) fn check_manifest(config: &Settings) -> Result<(), chassis::StartError> {
+    let mut dir = DataDir::load(config)?;
+    if !config.base.force_new_cluster {
+        dir.clear_forced();
+        dir.check(config)?;
+    }
+    Ok(())
+}
+
 /// Returns the levels to assume in a directory that records none. If an earlier release has used it,
 /// each member counts as outdated until it announces otherwise.
 fn initial_levels(config: &Settings, contents: &Contents) -> MemberLevels {
