@@ -35,8 +35,8 @@ use crate::options::{CheckCredentials, CredentialCheck};
 use crate::progress::Progress;
 use crate::rate_limit::RateLimits;
 use crate::raw_handler::{RawConnection, RawHandler, RawStream, StreamServer};
-use crate::server::registration::read_bearer;
 use crate::start_error::StartError;
+use crate::token_file::{bearer, read_bearer};
 use crate::virtual_hosts::{ClientListener, HostsSlot, VirtualHosts};
 
 /// The settings and shared facilities that a service's start function receives.
@@ -126,14 +126,14 @@ impl<C> Context<C> {
         &self.peers.facilities.files
     }
 
-    /// Like [`bearer`](crate::bearer), and reloads the file. This item is internal to Quartet.
+    /// Like [`bearer`], and reloads the file. This item is internal to Quartet.
     #[doc(hidden)]
     pub fn token_file(
         &self,
         setting: &'static str,
         path: &str,
     ) -> Result<Option<Arc<TokenFile>>, StartError> {
-        let Some(initial) = crate::bearer(setting, path)? else { return Ok(None) };
+        let Some(initial) = bearer(setting, path)? else { return Ok(None) };
         let path = path.to_owned();
         let token = TokenFile::new(initial, move || Ok(read_bearer(setting, &path)?));
         self.file_watcher().watch(setting, &token);

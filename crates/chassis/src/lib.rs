@@ -7,7 +7,7 @@
 //!
 //! | Area | Modules |
 //! | --- | --- |
-//! | Process | `process` (`main`, flags, signals), [`config`], `text_file` |
+//! | Process | `process` (`main`, flags, signals), [`config`], `review` (contradictory settings), `text_file`, `token_file` |
 //! | Lifecycle | `server` (startup, registration, drain), `context`, `drain_period`, `start_error`, [`health`], [`safe_to_stop`], [`progress`] |
 //! | Connections | `listen` (accept loop, TLS, HTTP), [`wire`] (other protocols), [`connection_limit`], `connection_log`, `connection_table`, [`connections`] (their list), [`per_ip_limit`], `write_batching` |
 //! | Routing | [`routing`], [`fast_path`], [`proxy`] (users' applications), `system_routes` (probes, metrics, API reference), [`operations`] (their summary for gateways) |
@@ -104,6 +104,7 @@ mod system_routes;
 pub mod testing;
 mod text_file;
 pub mod timer;
+mod token_file;
 #[doc(hidden)]
 pub mod virtual_hosts;
 pub mod wal_metrics;
@@ -124,8 +125,10 @@ pub use process::run_checked_service;
 pub use process::{ProcessArgs, run, run_service, run_with_args};
 pub use raw_handler::{RawConnection, RawStream};
 pub use request_info::{is_body_received, is_secure, peer_address, route};
-pub use server::registration::{bearer, coordinator, coordinator_client, is_registration_rejected};
+pub use review::ServiceToken;
+pub use server::registration::{coordinator, coordinator_client, is_registration_rejected};
 pub use start_error::StartError;
+pub use token_file::bearer;
 pub use write_batching::join_burst;
 
 /// The version of all crates in this workspace.

@@ -23,7 +23,8 @@ pub trait VirtualHosts: fmt::Debug + Send + Sync {
 pub(crate) type HostsSlot = Arc<OnceLock<Arc<dyn VirtualHosts>>>;
 
 /// An address in `listen` or `extra_listen`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
 pub struct ClientListener {
     /// The local port.
     pub port: u16,

@@ -17,7 +17,9 @@ use tokio_rustls::client::TlsStream;
 
 use crate::Error;
 use crate::any_certificate::AnyCertificate;
-use crate::credentials::{Authorities, ClientCertificate, Sessions, read_certified_key};
+use crate::credentials::{
+    Authorities, ClientCertificate, FileWatcher, Reload as _, Sessions, read_certified_key,
+};
 use crate::tls_remedy::SettingNames;
 
 /// TLS settings of a client. By default it trusts the system's CAs, and [`TlsConfig::with_file`]
@@ -247,6 +249,33 @@ pub(crate) fn without_roots() -> ClientConfig {
     let mut config = builder(RootCertStore::empty().into()).with_no_client_auth();
     config.resumption = Resumption::disabled();
     config
+}
+
+impl FileWatcher {
+    /// Watches the CA file of `tls`, if it has one.
+    pub fn watch_tls(&self, setting: &'static str, tls: &TlsConfig) {
+        if let Some(authorities) = &tls.authorities {
+            self.watch(setting, authorities);
+        }
+    }
+
+    /// Watches the client certificate of `tls`, if it has one.
+    pub fn watch_client_certificate(&self, setting: &'static str, tls: &TlsConfig) {
+        if let Some(certificate) = &tls.client_certificate {
+            self.watch(setting, certificate);
+        }
+    }
+
+    /// Reloads the files of `tls` ahead of the next poll, which reports any error.
+    pub fn reload_tls(&self, tls: &TlsConfig) {
+        let node = self.node_certificates();
+        if let Some(authorities) = &tls.authorities {
+            let _ = authorities.reload(&node);
+        }
+        if let Some(certificate) = &tls.client_certificate {
+            let _ = certificate.reload(&node);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@
 //! - The numbers of requests and of findings are bounded, however many objects the cluster has.
 //! - The caller's token goes only to Quartet's own services, never to a user's service.
 
+mod access;
 mod archives;
 mod checks;
 mod conflict;
@@ -49,10 +50,11 @@ mod trace_export;
 mod unregistered;
 mod workload;
 
+pub use access::Access;
 pub use archives::{ArchiveReport, ArchiveState};
 pub use fetcher::{Fetcher, describe};
 pub use finding::Finding;
 pub use gateway_state::GatewayState;
 pub use node::{Check, NodeReport, NodeStatus, Nodes, Readiness, SERVICES, Target};
-pub use survey::{Access, Survey};
+pub use survey::Survey;
 pub use trace_export::ExportTests;

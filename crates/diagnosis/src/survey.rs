@@ -22,19 +22,12 @@ use crate::optional::Omission;
 use crate::registry::UnhealthyServices;
 use crate::text::count;
 use crate::workload::{BrokerLists, Workload};
-use crate::{ArchiveReport, ExportTests, Fetcher, Finding, GatewayState, describe, unregistered};
+use crate::{
+    Access, ArchiveReport, ExportTests, Fetcher, Finding, GatewayState, describe, unregistered,
+};
 
 /// The coordinator's cluster status through the gateway. etcd does not serve it.
 const COORDINATOR_CLUSTER: &str = "/coordinator/v1/cluster";
-
-/// The route for queries that any node of a service can serve.
-#[derive(Clone, Copy, Debug)]
-pub enum Access<'a> {
-    /// Through the gateway at this URL. It works when the caller cannot reach the nodes.
-    Gateway(&'a str),
-    /// To the first node that is ready. It leaves the gateway's counters and breakers unchanged.
-    Direct,
-}
 
 /// The result of a query; `None` if it was not sent.
 pub(crate) type Queried<T> = Option<Result<T, Error>>;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use api::auth::Role;
 use chassis::auth::Rule;
 use chassis::config::{AuthSettings, BaseSettings, Listener};
 use chassis::virtual_hosts::ClientListener;
-use chassis::{ServiceSettings, StartError};
+use chassis::{ServiceSettings, ServiceToken, StartError};
 use client::TlsConfig;
 use resilience::{breaker, budget};
 use serde::{Deserialize, Serialize};
@@ -257,7 +258,7 @@ impl ServiceSettings for Settings {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let credentials = crate::credential_warnings::of(self);
+        let credentials = credential_warnings(self);
         // `check_files` reports an invalid file.
         let Ok((_, contents)) = self.open_routes_file() else { return credentials };
         let listeners = self.site_listeners(self.base.client_listeners(&self.listeners()));
@@ -319,6 +320,34 @@ impl ServiceSettings for Settings {
             None => self.failover.resolved().map(drop),
         }
     }
+}
+
+/// Warns if the gateway lacks the CA or the token that it needs for the other services.
+fn credential_warnings(settings: &Settings) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let coordinator = &settings.base.coordinator;
+    let discovers_services = !coordinator.endpoints.is_empty();
+    let has_static_tls = ["coordinator", "broker", "replica"]
+        .into_iter()
+        .filter_map(|service| settings.upstreams.get(service))
+        .flat_map(|upstream| &upstream.endpoints)
+        .any(|url| url.starts_with("https://"));
+    let has_private_ca = discovers_services && !coordinator.ca_file.is_empty();
+    if settings.pool.ca_file.is_empty() && (has_private_ca || has_static_tls) {
+        warnings.push(
+            "pool.ca_file is not set, so the gateway rejects services with a private CA; set it or \
+             secrets_dir, unless the system trusts that CA"
+                .to_owned(),
+        );
+    }
+    if discovers_services || settings.upstreams.contains_key("broker") {
+        let file = &settings.service_token_file;
+        let token = ServiceToken::new("service_token_file", file, &[Role::Admin], "quartet.rpc");
+        if let Some(warning) = token.warning(&settings.auth.tokens_file) {
+            warnings.push(warning);
+        }
+    }
+    warnings
 }
 
 impl Settings {

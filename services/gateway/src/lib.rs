@@ -55,7 +55,6 @@ mod browser;
 mod call;
 mod config;
 mod config_facade;
-mod credential_warnings;
 mod discovery;
 mod failover_settings;
 #[cfg(test)]

@@ -28,6 +28,7 @@ mod keys;
 mod listen_names;
 mod listeners;
 mod load;
+mod member_list;
 mod named_listeners;
 mod proxy_protocol;
 mod schema;
@@ -36,8 +37,6 @@ mod show;
 mod sources;
 mod tls;
 
-#[doc(hidden)]
-pub use crate::review::{MemberList, ServiceToken};
 pub use crate::text_file::read_text;
 pub use address::resolve as resolve_address;
 pub use advertised::{advertised_address, is_local_only_url, peer_url_warnings};
@@ -61,6 +60,7 @@ pub(crate) use info::ServiceInfo;
 pub use listeners::Listener;
 pub(crate) use listeners::{Endpoint, Purpose};
 pub(crate) use load::{Loaded, Sources, load, variable_warnings};
+pub use member_list::MemberList;
 pub use named_listeners::{NamedListeners, ProtocolListener};
 pub(crate) use schema::Schema;
 pub(crate) use secrets_dir::warnings as secrets_warnings;
@@ -165,6 +165,8 @@ pub trait ServiceSettings: Send + Sync + 'static {
     }
 
     /// The configured members, which are compared with the listeners and certificates.
+    ///
+    /// This item is internal to Quartet.
     #[doc(hidden)]
     fn member_list(&self) -> MemberList {
         MemberList::default()

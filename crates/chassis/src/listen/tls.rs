@@ -379,7 +379,7 @@ impl Reload for ServerTls {
         };
         let file = PathBuf::from(&self.files.identities.first()?.certificate.path);
         let chain = self.loaded().certificates.chains.first()?.clone();
-        Some(NodeCertificate { file, ca_file, chain })
+        Some(NodeCertificate::new(file, ca_file, chain))
     }
 }
 

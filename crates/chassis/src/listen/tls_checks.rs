@@ -68,15 +68,13 @@ impl Expectations {
         version: &'a Certificates,
         index: usize,
     ) -> Requirements<'a> {
-        let server = Requirements { usages: &[Usage::Server], ..Requirements::default() };
+        let server = Requirements::new(&[Usage::Server]);
         match &self.issuers {
             _ if index > 0 => server,
-            Some(issuers) => Requirements { hosts: &self.hosts, authorities: issuers, ..server },
-            None => Requirements {
-                usages: &[Usage::Server, Usage::Client],
-                hosts: &self.hosts,
-                authorities: &version.authorities,
-            },
+            Some(issuers) => server.for_hosts(&self.hosts).issued_by(issuers),
+            None => Requirements::new(&[Usage::Server, Usage::Client])
+                .for_hosts(&self.hosts)
+                .issued_by(&version.authorities),
         }
     }
 }

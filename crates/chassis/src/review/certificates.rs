@@ -91,11 +91,9 @@ pub(super) fn check_peer(
     let own = members.own_peer_url.as_deref().and_then(Address::parse);
     let hosts = Vec::from_iter(own.map(|address| address.host));
     let authorities = read(&settings.ca_file);
-    let requirements = Requirements {
-        usages: &[Usage::Server, Usage::Client],
-        hosts: &hosts,
-        authorities: &authorities,
-    };
+    let requirements = Requirements::new(&[Usage::Server, Usage::Client])
+        .for_hosts(&hosts)
+        .issued_by(&authorities);
     // Any other CA file may hold only the CAs of the other nodes.
     let has_cluster_ca = is_in_secrets_dir(&info.base, &settings.ca_file);
     let severity_of = |defect: &Defect| {
@@ -124,12 +122,8 @@ pub(super) fn check_server(
     let is_internal = is_in_secrets_dir(base, &base.tls.certificate_file);
     let authorities =
         if is_internal { read(&format!("{}/ca.pem", base.secrets_dir)) } else { Vec::new() };
-    let server = Requirements { usages: &[Usage::Server], ..Requirements::default() };
-    default.check(
-        Requirements { authorities: &authorities, ..server },
-        |_| Severity::Warning,
-        findings,
-    );
+    let server = Requirements::new(&[Usage::Server]);
+    default.check(server.issued_by(&authorities), |_| Severity::Warning, findings);
 
     let mut served = vec![default];
     for additional in &base.tls.additional_certificates {
@@ -191,7 +185,7 @@ pub(super) fn check_coordinator_client(base: &BaseSettings, findings: &mut Findi
     if *path != base.peer_tls.certificate_file
         && let Some(file) = CertificateFile::read("coordinator.certificate_file", path)
     {
-        let requirements = Requirements { usages: &[Usage::Client], ..Requirements::default() };
+        let requirements = Requirements::new(&[Usage::Client]);
         file.check(requirements, |_| Severity::Warning, findings);
     }
 }

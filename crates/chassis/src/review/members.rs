@@ -1,39 +1,9 @@
 //! Compares the member list with the node's listeners.
 
 use super::{Address, Findings, Severity};
-use crate::config::{BaseSettings, Endpoint, Purpose, ServiceInfo, is_local_only_url};
-
-/// The configured members of a node's cluster. This item is internal to Quartet.
-#[derive(Clone, Debug, Default)]
-pub struct MemberList {
-    /// The name of the setting.
-    pub key: &'static str,
-    /// The peer URLs of all members.
-    pub peer_urls: Vec<String>,
-    /// This node's entry in `peer_urls`.
-    pub own_peer_url: Option<String>,
-    /// This node's client URL, if the list has one.
-    pub own_client_url: Option<String>,
-    /// A node with data uses its stored membership instead of the list.
-    pub is_initial: bool,
-    /// The node serves nothing until it has reached other members.
-    pub needs_quorum: bool,
-}
+use crate::config::{BaseSettings, Endpoint, MemberList, Purpose, ServiceInfo, is_local_only_url};
 
 impl MemberList {
-    /// Describes the initial members of a Raft cluster.
-    #[must_use]
-    pub fn initial(key: &'static str, peer_urls: &[&str], own_peer_url: Option<&str>) -> Self {
-        Self {
-            key,
-            peer_urls: peer_urls.iter().map(|url| (*url).to_owned()).collect(),
-            own_peer_url: own_peer_url.map(str::to_owned),
-            own_client_url: None,
-            is_initial: true,
-            needs_quorum: true,
-        }
-    }
-
     /// Returns the severity of a finding that cuts this node off from the listed members.
     pub(super) fn severity(&self, base: &BaseSettings) -> Severity {
         let mut files = base.data_dir.read_dir().into_iter().flatten().flatten();

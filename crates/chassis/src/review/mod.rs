@@ -9,10 +9,9 @@ mod coordinator;
 mod members;
 mod secrets;
 
-pub use members::MemberList;
 pub use secrets::ServiceToken;
 
-use crate::config::{ServiceInfo, Setting};
+use crate::config::{MemberList, ServiceInfo, Setting};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Severity {

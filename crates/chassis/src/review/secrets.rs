@@ -15,18 +15,25 @@ const SHA256_HEX_CHARS: usize = 64;
 
 /// A token that a node presents to another service. This item is internal to Quartet.
 #[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
 pub struct ServiceToken<'a> {
     /// The name of the setting.
-    pub key: &'a str,
+    key: &'a str,
     /// The value of the setting.
-    pub file: &'a str,
+    file: &'a str,
     /// The roles that the token needs for `resource`.
-    pub roles: &'a [Role],
+    roles: &'a [Role],
     /// A name that the node accesses.
-    pub resource: &'a str,
+    resource: &'a str,
 }
 
-impl ServiceToken<'_> {
+impl<'a> ServiceToken<'a> {
+    /// Describes the token in `file`, which the setting `key` names.
+    #[must_use]
+    pub fn new(key: &'a str, file: &'a str, roles: &'a [Role], resource: &'a str) -> Self {
+        Self { key, file, roles, resource }
+    }
+
     /// Returns the reason for which a service with this `tokens_file` would reject the token. The other
     /// service may have another file, so this is only a warning.
     #[must_use]

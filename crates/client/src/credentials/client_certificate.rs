@@ -49,7 +49,7 @@ impl ClientCertificate {
 }
 
 fn defects(certified: &CertifiedKey) -> Vec<Defect> {
-    Requirements { usages: &[Usage::Client], ..Requirements::default() }.defects(&certified.cert)
+    Requirements::new(&[Usage::Client]).defects(&certified.cert)
 }
 
 impl Reload for ClientCertificate {

@@ -13,6 +13,7 @@ const MAX_NAME_CHARS: usize = 253;
 
 /// The identity and the validity period of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct CertificateInfo {
     /// The end of the validity period, in seconds since the Unix epoch.
     pub not_after: i64,
@@ -68,6 +69,7 @@ fn unix_seconds() -> i64 {
 
 /// The side of a connection that presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Usage {
     Server,
     Client,
@@ -75,6 +77,7 @@ pub enum Usage {
 
 /// A reason for which a verifier rejects a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Defect {
     #[error("the certificate is not valid X.509")]
     Malformed,
@@ -97,6 +100,7 @@ pub enum Defect {
 
 /// The conditions that a certificate must meet besides its validity period. An empty list is not checked.
 #[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
 pub struct Requirements<'a> {
     pub usages: &'a [Usage],
     /// The certificate must be valid for at least one of these names or addresses.
@@ -105,7 +109,25 @@ pub struct Requirements<'a> {
     pub authorities: &'a [CertificateDer<'static>],
 }
 
-impl Requirements<'_> {
+impl<'a> Requirements<'a> {
+    /// Requires only `usages`.
+    #[must_use]
+    pub fn new(usages: &'a [Usage]) -> Self {
+        Self { usages, ..Self::default() }
+    }
+
+    /// Also requires one of `hosts`.
+    #[must_use]
+    pub fn for_hosts(self, hosts: &'a [String]) -> Self {
+        Self { hosts, ..self }
+    }
+
+    /// Also requires one of `authorities`.
+    #[must_use]
+    pub fn issued_by(self, authorities: &'a [CertificateDer<'static>]) -> Self {
+        Self { authorities, ..self }
+    }
+
     /// Returns all defects of a chain, which starts with the end-entity certificate.
     #[must_use]
     pub fn defects(&self, chain: &[CertificateDer<'_>]) -> Vec<Defect> {

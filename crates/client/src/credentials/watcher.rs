@@ -14,18 +14,31 @@ use tokio::sync::watch;
 
 use super::expiry::{ExpiryGauges, FixedChain};
 use super::{Defect, LoadedCertificate, ReportedCertificate};
-use crate::{BoxError, TlsConfig};
+use crate::BoxError;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The certificate that a listener of this node presents. Other users of its files follow the
 /// listener's decision, so that a rejected file is used nowhere.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct NodeCertificate {
     pub file: PathBuf,
     /// The CA file with which the cluster verifies the certificate.
     pub ca_file: Option<PathBuf>,
     pub chain: Vec<CertificateDer<'static>>,
+}
+
+impl NodeCertificate {
+    /// Describes `chain`, which was read from `file`.
+    #[must_use]
+    pub fn new(
+        file: PathBuf,
+        ca_file: Option<PathBuf>,
+        chain: Vec<CertificateDer<'static>>,
+    ) -> Self {
+        Self { file, ca_file, chain }
+    }
 }
 
 /// A value that is loaded from files.
@@ -167,20 +180,6 @@ impl FileWatcher {
         self.0.owned.lock().push(value);
     }
 
-    /// Watches the CA file of `tls`, if it has one.
-    pub fn watch_tls(&self, setting: &'static str, tls: &TlsConfig) {
-        if let Some(authorities) = &tls.authorities {
-            self.watch(setting, authorities);
-        }
-    }
-
-    /// Watches the client certificate of `tls`, if it has one.
-    pub fn watch_client_certificate(&self, setting: &'static str, tls: &TlsConfig) {
-        if let Some(certificate) = &tls.client_certificate {
-            self.watch(setting, certificate);
-        }
-    }
-
     /// Adds a certificate that the caller loads itself to the gauges.
     pub fn report(
         &self,
@@ -191,17 +190,6 @@ impl FileWatcher {
         let reported = ReportedCertificate(Arc::new(chain));
         self.watch(setting, &reported.0);
         reported
-    }
-
-    /// Reloads the files of `tls` ahead of the next poll, which reports any error.
-    pub fn reload_tls(&self, tls: &TlsConfig) {
-        let node = self.node_certificates();
-        if let Some(authorities) = &tls.authorities {
-            let _ = authorities.reload(&node);
-        }
-        if let Some(certificate) = &tls.client_certificate {
-            let _ = certificate.reload(&node);
-        }
     }
 
     /// Reloads all files periodically and on each request, until the sender of `requests` is dropped.
@@ -227,7 +215,7 @@ impl FileWatcher {
         }
     }
 
-    fn node_certificates(&self) -> Vec<NodeCertificate> {
+    pub(crate) fn node_certificates(&self) -> Vec<NodeCertificate> {
         self.entries()
             .iter()
             .filter_map(|entry| entry.value.upgrade()?.node_certificate())

@@ -71,7 +71,7 @@ impl SiteCertificate {
 
     fn defects_of(&self, certified: &CertifiedKey) -> Vec<Defect> {
         let hosts = std::slice::from_ref(&self.host);
-        Requirements { usages: &[Usage::Server], hosts, authorities: &[] }.defects(&certified.cert)
+        Requirements::new(&[Usage::Server]).for_hosts(hosts).defects(&certified.cert)
     }
 
     fn read_again(&self) -> Result<bool, String> {

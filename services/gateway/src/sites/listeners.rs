@@ -71,7 +71,10 @@ mod tests {
         let sites: SiteSpecs =
             toml::from_str("a = { certificate = 'acme', require_https = true }").unwrap();
         for (is_tls, warning) in [(true, NO_PLAIN), (false, NO_TLS)] {
-            let all = vec![ClientListener { port: 1, is_tls, is_public_https: false }];
+            let mut listener = ClientListener::default();
+            listener.port = 1;
+            listener.is_tls = is_tls;
+            let all = vec![listener];
             let listeners = SiteListeners { all, https_port: 0, has_trusted_proxies: false };
             assert_eq!(listeners.check(&sites).is_ok(), is_tls);
             assert!(listeners.warnings(&sites)[0].contains(warning));

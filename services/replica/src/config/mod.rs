@@ -384,14 +384,13 @@ impl ServiceSettings for Settings {
     fn member_list(&self) -> MemberList {
         let members = &self.replication.members;
         let own = members.iter().find(|member| member.name == self.base.node);
-        MemberList {
-            key: "replication.members",
-            peer_urls: members.iter().map(|member| member.peer_url.clone()).collect(),
-            own_peer_url: own.map(|member| member.peer_url.clone()),
-            own_client_url: own.map(|member| member.url.clone()),
-            is_initial: false,
-            needs_quorum: self.replication.elects(),
-        }
+        let mut list = MemberList::default();
+        list.key = "replication.members";
+        list.peer_urls = members.iter().map(|member| member.peer_url.clone()).collect();
+        list.own_peer_url = own.map(|member| member.peer_url.clone());
+        list.own_client_url = own.map(|member| member.url.clone());
+        list.needs_quorum = self.replication.elects();
+        list
     }
 
     fn warnings(&self) -> Vec<String> {
