@@ -13,6 +13,7 @@ use mutex::Mutex;
 use rcgen::KeyPair;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
+use super::certificate::generate_key;
 use super::error::AcmeError;
 use super::files::short_hash;
 use super::record::Record;
@@ -65,7 +66,7 @@ impl Registrar {
             if let Some(stored) = store.read(key).await? {
                 return Record::open(key, &stored, &secrets.load_full());
             }
-            let key_pem = KeyPair::generate()?.serialize_pem();
+            let key_pem = generate_key()?;
             let record = Record::seal(key, &key_pem, &secrets.load_full())?;
             store.write(&record, Some(Compare::unchanged(key, 0))).await?;
         }

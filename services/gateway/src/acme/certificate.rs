@@ -1,8 +1,9 @@
-//! Checks a certificate before a host serves it.
+//! Generates keys, and checks a certificate before a host serves it.
 
 use std::sync::Arc;
 
 use client::credentials::CertificateInfo;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
@@ -36,6 +37,11 @@ impl Certificate {
             .map_err(|_| "it does not match the private key")?;
         Ok(Self { key: Arc::new(key), not_after_ms })
     }
+}
+
+/// Generates a P-256 key in PEM. An account accepts no other curve, and `rcgen` defaults to P-384.
+pub(super) fn generate_key() -> Result<String, rcgen::Error> {
+    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem())
 }
 
 /// Returns the end date in Unix milliseconds.

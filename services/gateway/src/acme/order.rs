@@ -12,7 +12,7 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 
-use super::certificate::Certificate;
+use super::certificate::{Certificate, generate_key};
 use super::error::AcmeError;
 use super::issuer::Issuer;
 use super::lock::Lock;
@@ -172,7 +172,7 @@ impl Attempt<'_> {
     async fn create_order(&mut self, account: &Account) -> Result<(Order, String), AcmeError> {
         // A coordinator that rejects writes must not cost an order on every attempt.
         self.save().await?;
-        let key_pem = KeyPair::generate()?.serialize_pem();
+        let key_pem = generate_key()?;
         let identifiers = [Identifier::Dns(self.host.to_owned())];
         let order = account.new_order(&NewOrder::new(&identifiers)).await?;
         let url = order.url().to_owned();

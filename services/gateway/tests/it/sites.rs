@@ -169,6 +169,7 @@ async fn acme_failure_is_in_status() {
     })
     .await;
     assert_eq!(failed["state"], "missing");
+    assert!(!authority.received().is_empty(), "{failed}");
 }
 
 #[tokio::test]
