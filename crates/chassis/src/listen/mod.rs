@@ -85,6 +85,8 @@ impl App {
         mut request: Request,
         info: RequestInfo,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
+        // A matcher may depend on the scheme or the peer address.
+        request.extensions_mut().insert(info);
         let ready = self.ready.get();
         if let Some(fast_path) = ready.and_then(|ready| ready.fast_path.as_ref())
             && let Some((route, pattern)) = fast_path.find(&request)
@@ -92,11 +94,12 @@ impl App {
             if !route.is_application() {
                 background::mark_untraced(&mut request);
             }
-            request.extensions_mut().insert(RequestInfo { route: Some(pattern), ..info });
+            if let Some(info) = request.extensions_mut().get_mut::<RequestInfo>() {
+                info.route = Some(pattern);
+            }
             return Either::Left(fast_path.call(route, request));
         }
         background::mark_untraced(&mut request);
-        request.extensions_mut().insert(info);
         let routes = ready.map_or(&self.starting, |ready| &ready.routes);
         Either::Right(Box::pin(routes.call(request)))
     }

@@ -68,8 +68,7 @@ async fn headers_are_on_responses_of_every_layer() {
     routes += &route("closed", "/closed", &backend, "auth.allow = ['10.0.0.0/8']");
     routes += "[sites.'127.0.0.1']\nresponse_headers.x-site = 'address'";
     let proxy = Proxy::start(&routes).await;
-    for path in
-        ["/app", "/closed", "/absent", "/app/%zz", "/v1/rpc", "/healthz", "/broker/v1/queues"]
+    for path in ["/app", "/closed", "/absent", "/app/%zz", "/v1/rpc", "/livez", "/broker/v1/queues"]
     {
         let response = proxy.get(path, "").await;
         assert_eq!(response.matches(SITE_HEADER).count(), 1, "{response}");
@@ -129,8 +128,9 @@ async fn listener_without_tls_table_serves_site_certificate_and_keeps_it_over_ba
     let directory = tempfile::tempdir().unwrap();
     let [certificate, key] = write_certificate(directory.path(), "one.test", false);
     let backend = Backend::always("ok").await;
-    let site =
-        format!("[sites.'one.test']\ncertificate_file = '{certificate}'\nkey_file = '{key}'");
+    let site = format!(
+        "[sites.'one.test']\ncertificate_file = '{certificate}'\nkey_file = '{key}'\n{HTTPS_ONLY}"
+    );
     let routes = route("app", "/", &backend, &site);
     let server = Proxy::start_with(&routes, |_, options| add_tls_listener(options)).await;
     assert_eq!(certificate_status(&server, "one.test").await["state"], "valid");
@@ -145,7 +145,8 @@ async fn listener_without_tls_table_serves_site_certificate_and_keeps_it_over_ba
     })
     .await;
     assert!(server.metrics().await.contains(r#"name="one.test""#));
-    assert!(server.get("/ui/routes", "").await.contains("site-one.test"));
+    let page = http().get(server.url("/ui/routes")).send().await.unwrap();
+    assert!(page.text().await.unwrap().contains("site-one.test"));
 
     let address = server.gateway.context.listeners().client_addresses()[1];
     let routes = format!(
@@ -184,7 +185,7 @@ async fn stored_site_applies_immediately_and_cannot_name_files() {
         assert_eq!(http().put(&url).json(&site).send().await.unwrap().status(), expected);
     }
     assert_eq!(etcd.get("quartet/sites/*.test").unwrap(), r#"{"require_https":true}"#);
-    assert_eq!(status(&exchange(&gateway.url, get("/healthz", "")).await), 308);
+    assert_eq!(status(&exchange(&gateway.url, get("/livez", "")).await), 308);
     assert_eq!(http().delete(&url).send().await.unwrap().status(), 204);
-    assert_eq!(status(&exchange(&gateway.url, get("/healthz", "")).await), 200);
+    assert_eq!(status(&exchange(&gateway.url, get("/livez", "")).await), 200);
 }
