@@ -103,7 +103,13 @@ fn load_key(path: &Path) -> anyhow::Result<KeyPair> {
 /// Reads the certificate of a CA, with normalized line ends.
 pub(super) fn read_certificate(stem: &Path) -> anyhow::Result<String> {
     let text = atomic_file::read(&stem.with_extension("pem"))?;
-    Ok(text.trim().replace('\r', "") + "\n")
+    Ok(normalize(&text))
+}
+
+/// Removes the blank lines and surrounding spaces of PEM text, and ends each line with LF.
+pub(super) fn normalize(pem: &str) -> String {
+    let lines = pem.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
+    lines.flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Returns the end date of a certificate, provided that it has this common name.

@@ -75,8 +75,7 @@ fn advance_ca(out: &mut Directory, record: &mut Record) -> anyhow::Result<&'stat
 
 /// Removes one certificate from a bundle, to which the user may have added others.
 fn without_certificate(bundle: &str, pem: &str) -> String {
-    let lines: String = bundle.lines().flat_map(|line| [line.trim(), "\n"]).collect();
-    lines.replace(pem, "")
+    ca::normalize(bundle).replace(pem, "")
 }
 
 fn advance_tokens(out: &mut Directory, record: &mut Record) -> anyhow::Result<&'static str> {

@@ -35,6 +35,26 @@ fn invalid_input_writes_nothing() {
 }
 
 #[test]
+fn rotation_removes_old_ca_whatever_its_line_ends() {
+    for line_end in [" \n", "\r\n", "\r", "\n\n"] {
+        for file in ["ca/ca.pem", "a/secrets/ca.pem"] {
+            let dir = tempfile::tempdir().unwrap();
+            let out = dir.path();
+            init(out, "--hosts a --only broker").unwrap();
+            fs::write(out.join(file), read(out, file).replace('\n', line_end)).unwrap();
+            for _step in 0..3 {
+                init(out, "--rotate ca").unwrap();
+            }
+            assert_eq!(
+                read(out, "a/secrets/ca.pem"),
+                read(out, "ca/ca.pem"),
+                "{file} {line_end:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn secrets_are_private_and_administrative_ones_stay_off_hosts() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path();
