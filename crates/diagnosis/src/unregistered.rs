@@ -8,8 +8,8 @@ use crate::{Fetcher, Finding, Readiness, Target};
 
 /// The readiness notice of a node that cannot register.
 pub(crate) const CHECK: &str = "unregistered";
-pub(crate) const REMEDY: &str =
-    "Check that the coordinator is available, and run `check-config` on that node.";
+pub(crate) const REMEDY: &str = "Check that the coordinator is available, and run `check-config` on that node. \
+     A wrong token also causes `too many requests`.";
 
 /// Queries each running broker that is not among `targets` for the cause.
 pub(crate) async fn brokers(

@@ -207,8 +207,8 @@ pub(super) fn check(endpoints: &[Endpoint], is_insecure: bool) -> Result<(), Str
     if let Some(exposed) = endpoints.iter().find(|endpoint| endpoint.is_exposed && !is_insecure) {
         let Endpoint { key, address, purpose, .. } = exposed;
         let remedy = match purpose {
-            Purpose::Peers => "peer_tls",
-            _ => "auth.tokens_file or TLS with tls.client_ca_file",
+            Purpose::Peers => "peer_tls (or node.pem in secrets_dir)",
+            _ => "auth.tokens_file (or tokens.toml in secrets_dir) or TLS with tls.client_ca_file",
         };
         return Err(format!(
             "{key} = {address} is reachable from other machines but has no authentication; listen \

@@ -44,6 +44,8 @@ pub(crate) enum TlsError {
     Unreadable { key: &'static str, path: String, source: io::Error },
     #[error("{key}: `{path}` contains no valid PEM {kind}")]
     Malformed { key: &'static str, path: String, kind: &'static str, source: pem::Error },
+    #[error("{key}: `{path}` is cut off within a PEM block; copy it again")]
+    Truncated { key: &'static str, path: String },
     #[error("{key}: `{path}` contains no PEM certificate")]
     Empty { key: &'static str, path: String },
     #[error(
@@ -403,6 +405,14 @@ impl File {
         TlsError::Unreadable { key: self.key, path: self.path.clone(), source }
     }
 
+    fn malformed(&self, kind: &'static str, source: pem::Error) -> TlsError {
+        let Self { key, path } = self.clone();
+        match source {
+            pem::Error::MissingSectionEnd { .. } => TlsError::Truncated { key, path },
+            source => TlsError::Malformed { key, path, kind, source },
+        }
+    }
+
     fn rejected(&self, source: Defect) -> TlsError {
         TlsError::Rejected { key: self.key, path: self.path.clone(), source }
     }
@@ -420,7 +430,7 @@ impl File {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(contents).collect();
         let path = path.clone();
         match chain {
-            Err(source) => Err(TlsError::Malformed { key, path, kind: "certificate", source }),
+            Err(source) => Err(self.malformed("certificate", source)),
             Ok(chain) if chain.is_empty() => Err(TlsError::Empty { key, path }),
             Ok(chain) => Ok(chain),
         }
@@ -433,10 +443,8 @@ fn server_certificate(
 ) -> Result<ServerCertificate, TlsError> {
     let Identity { certificate, key } = files;
     let chain = certificate.certificates(&contents.certificate)?;
-    let der = PrivateKeyDer::from_pem_slice(&contents.key).map_err(|source| {
-        let File { key, path } = key.clone();
-        TlsError::Malformed { key, path, kind: "private key", source }
-    })?;
+    let der = PrivateKeyDer::from_pem_slice(&contents.key)
+        .map_err(|source| key.malformed("private key", source))?;
     let certified = CertifiedKey::from_der(chain, der, &rustls::crypto::ring::default_provider());
     certified.map(ServerCertificate::new).map_err(|source| {
         let path = certificate.path.clone();

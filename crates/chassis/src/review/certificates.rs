@@ -190,6 +190,25 @@ pub(super) fn check_coordinator_client(base: &BaseSettings, findings: &mut Findi
     }
 }
 
+/// A CA file that overrides `secrets_dir` replaces the cluster's CA instead of adding to it.
+pub(super) fn check_overrides(base: &BaseSettings, effective: &[Setting], findings: &mut Findings) {
+    if base.secrets_dir.is_empty() || base.coordinator.endpoints.is_empty() {
+        return;
+    }
+    let cluster_file = format!("{}/ca.pem", base.secrets_dir);
+    let cluster = read(&cluster_file);
+    for (key, path) in files(effective, &["pool.ca_file", "coordinator.ca_file"]) {
+        let Some(file) = CertificateFile::read(key, path) else { continue };
+        if cluster.iter().any(|authority| !file.chain.contains(authority)) {
+            findings.warn(format!(
+                "{} lacks a CA of `{cluster_file}`, so this node rejects the services that use that \
+                 CA; append it, or remove the setting",
+                file.label
+            ));
+        }
+    }
+}
+
 pub(super) fn check_authorities(effective: &[Setting], findings: &mut Findings) {
     for (key, path) in files(effective, &["ca_file"]) {
         let Some(file) = CertificateFile::read(key, path) else { continue };

@@ -41,6 +41,7 @@ impl Findings {
         certificates::check_server(info, members, effective, &mut findings);
         certificates::check_coordinator_client(&info.base, &mut findings);
         certificates::check_authorities(effective, &mut findings);
+        certificates::check_overrides(&info.base, effective, &mut findings);
         secrets::check(info, effective, &mut findings);
         findings
     }

@@ -73,9 +73,12 @@ pub(super) fn check(info: &ServiceInfo, effective: &[Setting], findings: &mut Fi
             findings.warn(format!("{key}: `{path}` is world-readable; run `chmod o-r` on it"));
         }
     }
+    let own_keys = files(effective, &["key_file"]);
     for (key, path) in files(effective, &["ca_file"]) {
         let ca_key = Path::new(path).with_extension("key");
-        if ca_key.is_file() {
+        // A self-signed certificate is its own CA, and the node needs its key.
+        let is_own = own_keys.iter().any(|(_, own)| Path::new(own) == ca_key.as_path());
+        if ca_key.is_file() && !is_own {
             findings.warn(format!(
                 "{key}: the CA's key `{}` can issue a certificate for any node; move it off this host",
                 ca_key.display()

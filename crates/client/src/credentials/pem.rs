@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, RootCertStore};
@@ -15,6 +15,16 @@ pub(super) fn file_error(path: &Path, problem: &str) -> Error {
     Error::invalid(format!("{}: {problem}", path.display()))
 }
 
+fn parse_error(path: &Path, problem: &str, error: pem::Error) -> Error {
+    match error {
+        // Its own text is a list of byte values.
+        pem::Error::MissingSectionEnd { .. } => {
+            file_error(path, "the file is cut off within a PEM block; copy it again")
+        }
+        error => file_error(path, problem).because(error),
+    }
+}
+
 fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
     crate::text_file::read_pem(path)
         .map_err(|error| file_error(path, "cannot read the file").because(error))
@@ -23,8 +33,8 @@ fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
 /// Reads the certificates of a PEM file, which must have at least one.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let certificates: Result<_, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
-    let certificates: Vec<_> = certificates
-        .map_err(|error| file_error(path, "cannot parse the certificates").because(error))?;
+    let certificates: Vec<_> =
+        certificates.map_err(|error| parse_error(path, "cannot parse the certificates", error))?;
     if certificates.is_empty() {
         return Err(file_error(path, "the file contains no PEM certificate"));
     }
@@ -43,9 +53,8 @@ pub(super) fn read_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'st
 /// Reads a certificate chain and its private key, which must match.
 pub fn read_certified_key(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, Error> {
     let chain = read_certificates(certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(&read_pem(key)?).map_err(|error| {
-        file_error(key, "the file contains no valid PEM private key").because(error)
-    })?;
+    let key = PrivateKeyDer::from_pem_slice(&read_pem(key)?)
+        .map_err(|error| parse_error(key, "the file contains no valid PEM private key", error))?;
     let provider = rustls::crypto::ring::default_provider();
     let unusable = |error: rustls::Error| {
         let problem =

@@ -81,6 +81,12 @@ fn each_mistake_is_reported_with_its_severity() {
 }
 
 #[test]
+fn own_key_is_not_reported_as_key_of_ca() {
+    let script = "check gateway --set callbacks.ca_file=secrets/node.pem";
+    assert_eq!(run(script), (Some(0), String::new()));
+}
+
+#[test]
 fn output_of_init_has_no_findings() {
     let script = r#"
 cd ../..
