@@ -19,7 +19,7 @@ use crate::failover_settings::FailoverSettings;
 use crate::message::trusted_proxies::TrustedProxies;
 use crate::routing::registry::Features;
 use crate::routing::routes_file::{FileContents, RoutesFile};
-use crate::sites::SiteListeners;
+use crate::routing::site_listeners::SiteListeners;
 use crate::upstream::pool::PoolConfig;
 use crate::upstream::static_endpoints::{Endpoints, StaticEndpoints};
 

@@ -14,6 +14,7 @@ pub(crate) mod redirects;
 pub(crate) mod registry;
 pub(crate) mod routes_file;
 pub(crate) mod site_certificate;
+pub(crate) mod site_listeners;
 pub(crate) mod site_settings;
 pub(crate) mod sticky;
 mod stored;

@@ -2,7 +2,6 @@
 //!
 //! One task merges the stored sites with those of the routes file, which override them.
 
-mod listeners;
 mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,12 +20,12 @@ use http::HeaderMap;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
-pub(crate) use self::listeners::SiteListeners;
 pub(crate) use self::stored::{wait_for_uncached, watch_stored};
 use crate::acme::{Acme, Certificates, HostStatus};
 use crate::message::target;
 use crate::routing::registry::{Documents, Registry};
 use crate::routing::routes_file::FileContents;
+use crate::routing::site_listeners::{NO_TLS, SiteListeners};
 use crate::routing::site_settings::{self, SiteSpecs, find};
 use crate::timestamp::rfc3339;
 
@@ -116,7 +115,7 @@ impl Sites {
     /// Checks that this gateway has a use for an ACME certificate, and that a CA can issue it.
     fn check_order(&self, host: &str, spec: &SiteSpec) -> Result<(), String> {
         if !self.listeners.has_tls() {
-            return Err(listeners::NO_TLS.to_owned());
+            return Err(NO_TLS.to_owned());
         }
         site_settings::check_host(host, spec)
     }

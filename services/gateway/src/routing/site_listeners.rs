@@ -2,9 +2,9 @@
 
 use chassis::virtual_hosts::ClientListener;
 
-use crate::routing::site_settings::SiteSpecs;
+use super::site_settings::SiteSpecs;
 
-pub(super) const NO_TLS: &str = "no listener serves TLS; add \"https://:443\" to extra_listen";
+pub(crate) const NO_TLS: &str = "no listener serves TLS; add \"https://:443\" to extra_listen";
 const NO_PLAIN: &str = "ACME needs plain HTTP on port 80; add \"http://:80\" to extra_listen";
 
 #[derive(Debug)]
