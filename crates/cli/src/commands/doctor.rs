@@ -27,7 +27,8 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
             return Err(error);
         }
     };
-    let findings: Vec<Finding> = surveys.iter().flat_map(Survey::findings).collect();
+    let mut findings: Vec<Finding> = surveys.iter().flat_map(Survey::findings).collect();
+    findings.extend(Box::pin(unreachable_endpoints(session)).await);
     report(session.output, &findings)?;
     if session.output != Output::Json {
         for survey in &surveys {
@@ -54,6 +55,25 @@ async fn collect(session: &Session) -> anyhow::Result<Vec<Survey>> {
         }
     }
     Ok(surveys)
+}
+
+/// Warns about each of the user's endpoints that does not respond.
+async fn unreachable_endpoints(session: &Session) -> Vec<Finding> {
+    let fetcher = session.http.fetcher();
+    let urls = session.endpoints.urls();
+    let versions = join_all(urls.iter().map(|url| fetcher.json::<Value>(url, "/version"))).await;
+    let mut findings = Vec::new();
+    for (url, version) in urls.iter().zip(versions) {
+        if let Err(error) = version.map_err(HttpError::from)
+            && error.status.is_none()
+        {
+            findings.push(Finding::warning(
+                format!("the endpoint {url} was not checked: {error}"),
+                "Start its node, or remove it from --endpoint and QUARTET_ENDPOINT.",
+            ));
+        }
+    }
+    findings
 }
 
 /// Returns the failed readiness checks of the endpoints. A node serves these while it is starting.
