@@ -49,10 +49,16 @@ pub(crate) enum TlsError {
     #[error("{key}: `{path}` contains no PEM certificate")]
     Empty { key: &'static str, path: String },
     #[error(
-        "{key} does not match {certificate} (`{path}`), or its key type is unsupported, or the \
-         certificate is not of X.509 version 3"
+        "{key} does not match {certificate} (`{key_path}` and `{path}`), or its key type is \
+         unsupported, or the certificate is not of X.509 version 3"
     )]
-    Unusable { certificate: &'static str, key: &'static str, path: String, source: rustls::Error },
+    Unusable {
+        certificate: &'static str,
+        key: &'static str,
+        path: String,
+        key_path: String,
+        source: Box<rustls::Error>,
+    },
     #[error("{key}: `{path}` contains no usable CA certificate")]
     InvalidCa { key: &'static str, path: String, source: VerifierBuilderError },
     #[error("{key}: `{path}` contains no valid certificate revocation list in PEM or DER")]
@@ -448,7 +454,13 @@ fn server_certificate(
     let certified = CertifiedKey::from_der(chain, der, &rustls::crypto::ring::default_provider());
     certified.map(ServerCertificate::new).map_err(|source| {
         let path = certificate.path.clone();
-        TlsError::Unusable { certificate: certificate.key, key: key.key, path, source }
+        TlsError::Unusable {
+            certificate: certificate.key,
+            key: key.key,
+            path,
+            key_path: key.path.clone(),
+            source: Box::new(source),
+        }
     })
 }
 

@@ -80,7 +80,7 @@ pub(super) fn check(info: &ServiceInfo, effective: &[Setting], findings: &mut Fi
         let is_own = own_keys.iter().any(|(_, own)| Path::new(own) == ca_key.as_path());
         if ca_key.is_file() && !is_own {
             findings.warn(format!(
-                "{key}: the CA's key `{}` can issue a certificate for any node; move it off this host",
+                "{key}: the CA's key `{}` can issue a certificate for any host; move it off this host",
                 ca_key.display()
             ));
         }

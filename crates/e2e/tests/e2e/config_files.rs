@@ -85,9 +85,10 @@ fn secrets_dir_supplies_every_certificate_and_token_setting() {
         assert!(checked.status.success() && !stderr.contains("no effect"), "{service}: {stderr}");
         for line in String::from_utf8(checked.stdout).unwrap().lines() {
             let key = line.split(' ').next().unwrap();
-            // `check_ca_file` is supplied only if the directory exists.
-            let is_exception = matches!(key, "tls.client_ca_file" | "check_ca_file")
-                || service == "gateway" && key.starts_with("peer_tls.");
+            // `check_ca_file` is supplied only if the directory exists. The cluster's CA is no ACME server.
+            let is_exception =
+                matches!(key, "tls.client_ca_file" | "check_ca_file" | "acme.ca_file")
+                    || service == "gateway" && key.starts_with("peer_tls.");
             let is_supplied = !is_exception && suffixes.iter().any(|suffix| key.ends_with(suffix));
             assert_eq!(line.ends_with("# secrets_dir"), is_supplied, "{service}: {line}");
         }
