@@ -213,6 +213,26 @@ impl Page {
         self.end() - self.items_start > MAX_PAGE_BYTES
     }
 
+    /// Returns whether the page is less than 25% full. A split leaves about 50%.
+    pub(super) const fn is_sparse(&self) -> bool {
+        self.end() - self.items_start < MAX_PAGE_BYTES / 4
+    }
+
+    /// Returns the items of this page and of its right sibling as one page, if they fit. `separator`
+    /// is the key of `right` in their parent.
+    pub(super) fn merged(&self, separator: &[u8], right: &Self) -> Result<Option<Self>> {
+        if self.end() + right.end() > MAX_PAGE_BYTES {
+            return Ok(None);
+        }
+        let mut items = self.borrowed_items()?;
+        items.extend(right.borrowed_items()?);
+        if self.height > 0 {
+            items.get_mut(self.len).ok_or_else(corrupt)?.key = separator;
+        }
+        let merged = Self::new(self.height, &items);
+        Ok((!merged.exceeds_size_limit()).then_some(merged))
+    }
+
     pub(super) const fn needs_split(&self) -> bool {
         self.exceeds_size_limit() && self.len >= 2 * min_items(self.height)
     }

@@ -171,6 +171,38 @@ fn command_on_one_element_reads_and_writes_few_records() {
 }
 
 #[test]
+fn thinned_sorted_set_reads_about_as_many_pages_as_new_one() {
+    const KEPT: usize = 200;
+    const GAP: usize = 50;
+    let entry = |number: usize| format!("{number} m{number}");
+    for removes_ranges in [false, true] {
+        let mut server = Server::new();
+        server.fill("zadd new", KEPT, |index| entry(index * GAP));
+        server.fill("zadd aged", KEPT * GAP, entry);
+        if removes_ranges {
+            for rank in 1..=KEPT {
+                server.send(&format!("zremrangebyrank aged {rank} {}", rank + GAP - 2));
+            }
+        } else {
+            // Each round removes one member from every gap.
+            server.fill("zrem aged", KEPT * (GAP - 1), |index| {
+                format!("m{}", index % KEPT * GAP + 1 + index / KEPT)
+            });
+        }
+        server.sweep();
+
+        server.store.reads = 0;
+        let expected = server.send("zrange new 0 -1");
+        let new_reads = std::mem::take(&mut server.store.reads);
+        assert_eq!(server.send("zrange aged 0 -1"), expected);
+        assert!(server.store.reads <= 3 * new_reads, "{} and {new_reads}", server.store.reads);
+        for rank in 0..KEPT {
+            assert_eq!(server.send(&format!("zrank aged m{}", rank * GAP)), format!(":{rank}"));
+        }
+    }
+}
+
+#[test]
 fn small_collection_is_one_record_until_it_grows() {
     let mut server = Server::new();
     server.fill_each_type(128);

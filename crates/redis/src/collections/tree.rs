@@ -8,8 +8,8 @@
 //! however, which step over every old version and tombstone until a compaction removes them, and a
 //! queue leaves many of both. This tree needs only point reads.
 //!
-//! A page is freed when it becomes empty, and is never merged with a neighbor. The height thus follows
-//! the largest size that the tree has had (Johnson and Shasha, "B-trees with inserts and deletes").
+//! A removal frees an empty page, and merges a sparse one with a sibling if both fit into one page. The
+//! number of pages thus follows the current size of the tree.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -269,7 +269,9 @@ impl Tree {
         }
         self.remove_below(keyspace, ROOT, &positions)?;
         self.len = self.pages[&ROOT].weight()?;
-        self.shrink_root(keyspace)
+        self.shrink_root(keyspace)?;
+        self.merge_sparse_pages(keyspace, positions.start.saturating_sub(1))?;
+        self.merge_sparse_pages(keyspace, positions.start)
     }
 
     /// `positions` count from the start of the page.
@@ -386,7 +388,7 @@ impl Tree {
     }
 
     /// Stores the edited leaf of `path`, whose weight has grown by `added_weight`. Updates the weights
-    /// above it, frees empty pages, and splits oversized ones.
+    /// above it, frees empty pages, merges sparse ones, and splits oversized ones.
     fn replace_leaf(
         &mut self,
         keyspace: &mut Keyspace<'_>,
@@ -395,6 +397,7 @@ impl Tree {
         added_weight: isize,
     ) -> Result<()> {
         self.len = self.len.checked_add_signed(added_weight).ok_or_else(corrupt)?;
+        let may_merge = added_weight < 0 && leaf.is_sparse();
         let mut number = path.leaf;
         let mut page = leaf;
         for &(parent, offset) in path.branches.iter().rev() {
@@ -428,7 +431,56 @@ impl Tree {
         } else {
             self.set_root(page.height, page.items()?);
         }
+        self.shrink_root(keyspace)?;
+        if may_merge { self.merge_sparse_pages(keyspace, path.start) } else { Ok(()) }
+    }
+
+    /// Merges each sparse page on the path to `position` with a sibling.
+    fn merge_sparse_pages(&mut self, keyspace: &mut Keyspace<'_>, position: usize) -> Result<()> {
+        // A queue soon empties the pages at its ends. In a full store, no record should grow.
+        if position == 0 || position >= self.len || keyspace.store.is_full() {
+            return Ok(());
+        }
+        let path = self.descend(keyspace, Target::Position(position))?;
+        let mut number = path.leaf;
+        for &(parent, _) in path.branches.iter().rev() {
+            if self.pages[&number].is_sparse() {
+                self.merge_with_sibling(keyspace, parent, number)?;
+            }
+            number = parent;
+        }
         self.shrink_root(keyspace)
+    }
+
+    /// Merges the page `number` with its left or else its right sibling, if they fit into one page.
+    fn merge_with_sibling(
+        &mut self,
+        keyspace: &mut Keyspace<'_>,
+        parent: u64,
+        number: u64,
+    ) -> Result<()> {
+        let height = self.pages[&number].height;
+        let mut children = self.pages[&parent].items()?;
+        let index = children.iter().position(|child| child.number == number).ok_or_else(corrupt)?;
+        for right_index in index.max(1)..children.len().min(index + 2) {
+            let left = children[right_index - 1].number;
+            let right = children[right_index].number;
+            if left == right {
+                return Err(corrupt());
+            }
+            self.load(keyspace, left, height)?;
+            self.load(keyspace, right, height)?;
+            let separator = &children[right_index].key;
+            if let Some(merged) = self.pages[&left].merged(separator, &self.pages[&right])? {
+                self.pages.insert(left, merged);
+                self.free_page(right);
+                let removed = children.remove(right_index);
+                children[right_index - 1].weight += removed.weight;
+                self.pages.insert(parent, Page::from_items(height + 1, &children));
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Stores the first part of `page` under `number`, and returns the items of the other parts.
