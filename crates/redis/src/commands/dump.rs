@@ -55,7 +55,7 @@ struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    /// `IDLETIME` and `FREQ` have no effect, as in Redis with an eviction policy other than LRU and LFU.
+    /// `IDLETIME` and `FREQ` have no effect: for eviction, a restored key has just been written.
     fn parse(mut arguments: Arguments<'_>) -> Result<Self> {
         let mut options = Self { replaces: false, ttl_unit: TimeUnit::Milliseconds };
         let mut has_idle_time = false;

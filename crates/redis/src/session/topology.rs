@@ -56,6 +56,9 @@ pub struct Topology {
     pub is_resyncing: bool,
     /// The size of the data above which keys are evicted, in bytes.
     pub eviction_limit: Option<u64>,
+    /// The policy above that limit, by default `volatile-ttl`. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub eviction_policy: Option<&'static str>,
     /// The number of connections that wait in a blocking command.
     pub blocked_clients: u64,
     /// The subscribers of this node.
@@ -86,8 +89,11 @@ impl Topology {
     }
 
     /// Returns Redis's name for the way in which the node selects keys to evict.
-    pub(super) const fn eviction_policy(&self) -> &'static str {
-        if self.eviction_limit.is_some() { "volatile-ttl" } else { "noeviction" }
+    pub(super) fn eviction_policy(&self) -> &'static str {
+        match self.eviction_limit {
+            Some(_) => self.eviction_policy.unwrap_or("volatile-ttl"),
+            None => "noeviction",
+        }
     }
 
     /// Returns the primary, if its address is known.

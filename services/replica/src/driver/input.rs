@@ -10,7 +10,7 @@ use replication::{Head, Index, MemberId};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::{PauseRequest, RoleChange, SlotCommand};
+use super::{EvictionRequest, PauseRequest, RoleChange, SlotCommand};
 use crate::blocking_write::BlockingWrite;
 use crate::log::pins::LogPin;
 use crate::store::engine::Engine;
@@ -62,6 +62,7 @@ pub(crate) enum Proposal {
     Blocking(Box<BlockingWrite>),
     /// Requests the state for a write that is evaluated on another thread.
     Pause(PauseRequest),
+    Evict(EvictionRequest),
     /// Acknowledged at the `quorum` level.
     Slots(Box<SlotCommand>, WriteResponder),
 }

@@ -92,6 +92,7 @@ impl Server {
         topology.is_resyncing =
             matches!(view.role_state, RoleState::Replica { is_resyncing: true, .. });
         topology.eviction_limit = shared.config.store.eviction_limit();
+        topology.eviction_policy = Some(shared.config.store.eviction_policy.name());
         topology.blocked_clients = self.blocked.count();
         topology.pubsub = shared.bus.local.counts();
         topology.event_flags = shared.bus.local.event_flags();
