@@ -2,33 +2,29 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replication::command::Change;
 
 use crate::access::{Context, Role};
 use crate::commands::{Call, Kind, resumed_xread, scan};
+use crate::deadline::{Deadline, Thread, needs_own_thread};
 use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, NoStore, ReadBudget, Store};
 use crate::pubsub::{Message, PubSubUpdate};
 use crate::reply::{Reply, check_size};
 use crate::script::ScriptCall;
 use crate::shared::Shared;
+use crate::slow_log::SlowCommand;
 use crate::wait::{Awaited, Wait};
 use crate::watch::WatchedKey;
 
 /// A run starts no further command after this time, or with this many bytes of changes or replies.
 const RUN_TIME: Duration = Duration::from_millis(10);
 const RUN_BYTES: usize = 1 << 20;
-/// Time limit of a command or transaction for which other clients wait.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time after which a write starts again on a thread of its own, where it delays no read.
-const SHORT_WRITE_TIME: Duration = Duration::from_millis(10);
-/// Time limit of a write on a thread of its own. Other writes wait for it, by default for 5 seconds.
-const LONG_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time limit of a read on a thread of its own. A scan of keys has no limit.
-const LONG_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a command starts again on a thread of its own, where it delays no read.
+const SHORT_COMMAND_TIME: Duration = Duration::from_millis(10);
 /// The commands that read only the record at their key, whatever its type.
 const SINGLE_RECORD_READS: &[&str] = &[
     "exists",
@@ -134,6 +130,18 @@ impl Work {
         }
     }
 
+    /// Returns its request for the slow log. The commands of a transaction follow `EXEC`.
+    fn words(&self) -> Vec<&[u8]> {
+        match self {
+            Self::Reply(_) | Self::Watch(_) => Vec::new(),
+            Self::Call(call) => call.request.iter().map(|word| &word[..]).collect(),
+            Self::Script(call) => call.request.iter().map(|word| &word[..]).collect(),
+            Self::Exec { queued, .. } => {
+                std::iter::once(&b"EXEC"[..]).chain(queued.iter().flat_map(Self::words)).collect()
+            }
+        }
+    }
+
     fn run(&self, keyspace: &mut Keyspace<'_>, shared: &Shared) -> Result<Reply> {
         match self {
             Self::Reply(reply) => Ok(reply.clone()),
@@ -223,6 +231,7 @@ pub struct Output {
     /// The keys and the timeout of a batch of [`Kind::Blocking`], unless it has failed early. A batch of
     /// [`Kind::BlockingRead`] has them only if it has found nothing.
     pub wait: Option<Box<Wait>>,
+    pub(crate) slow_commands: Vec<SlowCommand>,
 }
 
 impl Output {
@@ -237,6 +246,7 @@ impl Output {
         self.count += next.count;
         self.replies.extend(next.replies);
         self.errors.extend(next.errors);
+        self.slow_commands.extend(next.slow_commands);
         self.wakes_waiters = next.wakes_waiters;
         self.needs_own_thread = next.needs_own_thread;
         self.has_long_write = next.has_long_write;
@@ -248,6 +258,13 @@ impl Output {
         check_size(bytes)?;
         self.replies.reserve(bytes.min(RUN_BYTES));
         if store.reserve(self.replies.len() + bytes) { Ok(()) } else { Err(Error::out_of_memory()) }
+    }
+
+    fn add_slow_command(&mut self, unit: &Unit, wall_ms: u64, duration: Duration) {
+        let words = unit.work.words();
+        if !words.is_empty() {
+            self.slow_commands.push(SlowCommand::new(&unit.context, &words, wall_ms, duration));
+        }
     }
 
     fn push(&mut self, unit: &Unit, reply: &Reply) {
@@ -330,14 +347,38 @@ impl Batch {
         self.units[index].work.is_read_only_script(shared)
     }
 
-    /// Returns whether `work` gives up after [`SHORT_WRITE_TIME`]. `WATCH` needs the store's counters.
-    fn is_movable_write(&self, work: &Work, store: &dyn Store) -> bool {
-        self.kind == Kind::Write
-            && store.is_writable()
-            && store.moves_long_writes()
-            && !store.has_own_thread()
-            && !work.is_plain_read()
+    /// Returns whether `work` gives up after [`SHORT_COMMAND_TIME`]. `WATCH` needs the store's counters.
+    fn is_movable(&self, work: &Work, store: &dyn Store) -> bool {
+        let is_write = self.kind == Kind::Write && store.is_writable();
+        store.moves_long_writes()
+            && (is_write || work.is_plain_read())
             && !matches!(work, Work::Watch(_))
+    }
+
+    /// Returns the deadline of `unit`, which starts at `now`. A scan of keys has none.
+    fn deadline(
+        &self,
+        unit: &Unit,
+        store: &dyn Store,
+        shared: &Shared,
+        now: Instant,
+    ) -> Option<Deadline> {
+        if self.kind == Kind::Scan {
+            return None;
+        }
+        let (thread, time) = if store.has_own_thread() {
+            let kind = if store.is_writable() { Kind::Write } else { Kind::Read };
+            let command = shared.long_commands.start(&unit.context, kind, now);
+            if unit.work.has_script() {
+                shared.long_commands.add_script(&command);
+            }
+            (Thread::Own(command), shared.command_timeout)
+        } else if self.is_movable(&unit.work, store) {
+            (Thread::Provisional, SHORT_COMMAND_TIME)
+        } else {
+            (Thread::Shared, shared.command_timeout)
+        };
+        Some(Deadline { expires_at: now + time, setting: "redis.command_timeout_ms", thread })
     }
 
     /// Runs at least one command, starting with that at the index `from`, unless that command
@@ -347,8 +388,8 @@ impl Batch {
         let mut output = Output::default();
         let mut keyspace = Keyspace::new(store, &shared.resources, Arc::clone(&units[0].context));
         let started = shared.resources.now();
+        let mut now = started;
         for unit in units {
-            let now = if output.count == 0 { started } else { shared.resources.now() };
             let is_full =
                 keyspace.changed_bytes() + keyspace.outbox.bytes() >= RUN_BYTES || output.is_full();
             // The counters of watched keys see only changes that are logged.
@@ -364,16 +405,7 @@ impl Batch {
             }
             keyspace.context = Arc::clone(&unit.context);
             let has_own_thread = keyspace.store.has_own_thread();
-            let is_movable_write = self.is_movable_write(&unit.work, keyspace.store);
-            keyspace.deadline = match self.kind {
-                Kind::Scan => None,
-                _ if is_movable_write => Some(now + SHORT_WRITE_TIME),
-                _ if has_own_thread && keyspace.store.is_writable() => {
-                    Some(now + LONG_WRITE_TIMEOUT)
-                }
-                _ if has_own_thread => Some(now + LONG_READ_TIMEOUT),
-                _ => Some(now + COMMAND_TIMEOUT),
-            };
+            keyspace.deadline = self.deadline(unit, keyspace.store, shared, now);
             let may_move = !has_own_thread && unit.work.is_plain_read();
             keyspace.read_budget = if may_move { ReadBudget::SHORT } else { ReadBudget::Unlimited };
             let result = keyspace.atomically(|keyspace| {
@@ -386,9 +418,15 @@ impl Batch {
                 output.needs_own_thread = true;
                 break;
             }
-            if is_movable_write && result.is_err() && keyspace.check_time().is_err() {
-                output.has_long_write = true;
+            if result.as_ref().is_err_and(|error| *error == needs_own_thread()) {
+                output.needs_own_thread = may_move;
+                output.has_long_write = !may_move;
                 break;
+            }
+            let duration = shared.resources.now() - now;
+            now += duration;
+            if shared.slow_log.is_slow(duration) {
+                output.add_slow_command(unit, keyspace.wall_ms, duration);
             }
             keyspace.notify_watchers();
             output.push(unit, &result.unwrap_or_else(Reply::Error));

@@ -23,6 +23,7 @@ mod collections;
 mod commands;
 mod cursors;
 mod database;
+mod deadline;
 pub mod elements;
 mod error;
 #[cfg(test)]
@@ -42,6 +43,7 @@ mod resources;
 mod script;
 mod session;
 mod shared;
+mod slow_log;
 mod stream_id;
 mod sweep;
 #[cfg(test)]

@@ -23,6 +23,7 @@ pub(crate) struct Memory {
     /// The group has members that cannot store element records.
     pub(crate) has_old_members: bool,
     pub(crate) has_own_thread: bool,
+    pub(crate) moves_long_writes: bool,
     pub(crate) is_full: bool,
     /// The number of records that were read.
     pub(crate) reads: usize,
@@ -51,6 +52,10 @@ impl Store for Memory {
 
     fn has_own_thread(&self) -> bool {
         self.has_own_thread
+    }
+
+    fn moves_long_writes(&self) -> bool {
+        self.moves_long_writes
     }
 
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>> {
@@ -135,7 +140,8 @@ impl Server {
         let start = Instant::now();
         let reads = AtomicU64::default();
         let clock = move || start + step * reads.fetch_add(1, Relaxed) as u32;
-        let shared = Shared::new(clock, 7, Some(Duration::from_millis(250)));
+        let shared = Shared::new(clock, 7, Some(Duration::from_millis(250)))
+            .with_command_timeout(Duration::from_secs(1));
         Self {
             store: Memory::default(),
             shared,
@@ -157,7 +163,7 @@ impl Server {
             let mut done = 0;
             while done < batch.names().len() {
                 let output = batch.run(done, &mut self.store, &self.shared);
-                self.store.has_own_thread = output.needs_own_thread;
+                self.store.has_own_thread = output.needs_own_thread || output.has_long_write;
                 done += output.count;
                 replies.extend(output.replies);
                 self.store.apply(output.changes);

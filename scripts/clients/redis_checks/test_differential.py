@@ -9,10 +9,14 @@ from random import Random
 from qa.servers import wait_until
 
 from . import dumped_values, large_collections, lua_programs, stream_commands
-from .cluster import REDIS_PORT_OFFSET, Cluster
+from .cluster import REDIS_PORT_OFFSET
 from .commands import CONTROL, SCRIPTS, TEMPLATES, expand, templates
 from .fixture import REDIS_PORT, ClusterTest
-from .test_differential_pubsub import PUBLISHER_COMMANDS, SUBSCRIBER_COMMANDS, PubSubComparisons
+from .test_differential_pubsub import (
+    PUBLISHER_COMMANDS,
+    SUBSCRIBER_COMMANDS,
+    PubSubComparisons,
+)
 from .wire import Connection
 
 SEEDS = int(os.environ.get("REDIS_SEEDS", "2"))
@@ -68,13 +72,6 @@ def await_blocked_clients(connection, count):
 class Differential(PubSubComparisons, ClusterTest):
     maxDiff = None
     seeds = SEEDS
-
-    @classmethod
-    def new_cluster(cls):
-        # The longest time limit keeps a busy machine from ending a short script.
-        cluster = Cluster(settings="redis.script_timeout_ms = 1000")
-        cluster.require_token()
-        return cluster
 
     @classmethod
     def setUpClass(cls):

@@ -16,6 +16,12 @@ from .wire import Connection
 
 
 class Listener(ClusterTest):
+    @classmethod
+    def new_cluster(cls) -> Cluster:
+        cluster = Cluster(settings="redis.script_timeout_ms = 250")
+        cluster.require_token()
+        return cluster
+
     def wire(self, node=None):
         connection = Connection((node or self.cluster.primary()).port + REDIS_PORT_OFFSET)
         self.addCleanup(connection.close)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mlua::{Lua, Table, Value};
+use mlua::{Lua, MultiValue, Value};
 
 use super::limits::Limits;
 use super::values;
@@ -18,13 +18,37 @@ use crate::{DATABASES, MAX_REQUEST_BYTES};
 /// The commands that need a connection or the node's topology, neither of which a script has.
 const CONNECTION_COMMANDS: &str = "auth client cluster command config discard eval eval_ro evalsha \
     evalsha_ro exec hello info multi psubscribe punsubscribe quit reset role script sentinel \
-    ssubscribe subscribe sunsubscribe unsubscribe unwatch wait watch";
+    slowlog ssubscribe subscribe sunsubscribe unsubscribe unwatch wait watch";
 
 /// The permission of a script to run commands that write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Writes {
     Allowed,
     Rejected,
+}
+
+/// A command as the prelude passes it.
+pub(super) struct Request {
+    /// The version of the protocol for the reply.
+    pub(super) resp: u8,
+    /// Only the permissions are checked.
+    pub(super) is_check: bool,
+    /// The number of words.
+    pub(super) count: usize,
+    /// The words. Many words come in one table, because there can be more than `mlua` has handles.
+    pub(super) values: MultiValue,
+}
+
+impl Request {
+    /// Returns `None` unless the word at `index` is a string or a number.
+    fn word(&self, index: usize) -> mlua::Result<Option<Bytes>> {
+        match self.values.front() {
+            Some(Value::Table(words)) if self.count > self.values.len() => {
+                Ok(values::to_argument(&words.raw_get(index + 1)?))
+            }
+            _ => Ok(self.values.get(index).and_then(values::to_argument)),
+        }
+    }
 }
 
 /// The commands of one run of a script.
@@ -44,17 +68,15 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
         self.fatal_error
     }
 
-    /// Runs the command in `request`, a sequence with the fields `count`, `resp` and `is_check`.
-    /// The arguments come in a table, because there can be more than `mlua` has handles.
+    /// Runs a command. Returns its reply, and whether that is an error.
     pub(super) fn dispatch(
         &mut self,
         lua: &Lua,
-        limits: &Limits,
-        request: &Table,
-    ) -> mlua::Result<Value> {
-        let protocol = values::protocol(request.raw_get("resp")?);
+        limits: &Arc<Limits>,
+        request: &Request,
+    ) -> mlua::Result<(Value, bool)> {
         let result = match words(request)? {
-            Ok(words) if request.raw_get("is_check")? => self.check_permissions(words),
+            Ok(words) if request.is_check => self.check_permissions(words),
             Ok(words) => self.run(words),
             Err(error) => Err(error),
         };
@@ -66,18 +88,21 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
             }
             Err(error) => Reply::Error(error),
         };
-        values::from_reply(lua, limits, &reply, protocol)
+        let value = values::from_reply(lua, limits, &reply, values::protocol(request.resp))?;
+        limits.adapt_hook(lua)?;
+        Ok((value, matches!(reply, Reply::Error(_))))
     }
 
     fn run(&mut self, request: Vec<Bytes>) -> Result<Reply> {
-        match (Keyword::new(&request[0]).as_str(), &request[1..]) {
+        let name = Keyword::new(&request[0]);
+        match (name.as_str(), &request[1..]) {
             ("ping", []) => return Ok(Reply::Status("PONG".into())),
             ("ping" | "echo", [message]) => return Ok(Reply::Bulk(message.clone())),
             ("select", [database]) => return self.select(database),
             ("ping" | "echo" | "select", _) => return Err(arity_error()),
             _ => (),
         }
-        let call = find_call(request)?;
+        let call = find_call(&name, request)?;
         if call.has_block_option() {
             let name = call.command.name;
             return Err(Error::generic(format_args!(
@@ -105,10 +130,11 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
     /// Returns whether the client's token allows a command. Only a command knows which of its
     /// arguments are keys, so it runs, and its changes are discarded.
     fn check_permissions(&mut self, request: Vec<Bytes>) -> Result<Reply> {
-        if matches!(Keyword::new(&request[0]).as_str(), "ping" | "echo" | "select") {
+        let name = Keyword::new(&request[0]);
+        if matches!(name.as_str(), "ping" | "echo" | "select") {
             return Ok(Reply::Boolean(true));
         }
-        let call = find_call(request)
+        let call = find_call(&name, request)
             .map_err(|_| Error::generic("Invalid command passed to redis.acl_check_cmd()"))?;
         let mut is_allowed = true;
         let _discarded: Result<()> = self.keyspace.atomically(|keyspace| {
@@ -127,16 +153,16 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
 }
 
 /// Copies the name and the arguments of a command. The inner error is the command's reply.
-fn words(request: &Table) -> mlua::Result<Result<Vec<Bytes>>> {
-    let count: usize = request.raw_get("count")?;
+fn words(request: &Request) -> mlua::Result<Result<Vec<Bytes>>> {
+    let count = request.count;
     if count == 0 {
         let message = "Please specify at least one argument for this redis lib call";
         return Ok(Err(Error::generic(message)));
     }
     let mut words = Vec::with_capacity(count);
     let mut request_bytes = 0;
-    for index in 1..=count {
-        let Some(word) = values::to_argument(&request.raw_get(index)?) else {
+    for index in 0..count {
+        let Some(word) = request.word(index)? else {
             let message = "Lua redis lib command arguments must be strings or integers";
             return Ok(Err(Error::generic(message)));
         };
@@ -150,9 +176,8 @@ fn words(request: &Table) -> mlua::Result<Result<Vec<Bytes>>> {
     Ok(Ok(words))
 }
 
-fn find_call(request: Vec<Bytes>) -> Result<Call> {
-    let name = Keyword::new(&request[0]);
-    if let Some(command) = commands::find(&name) {
+fn find_call(name: &Keyword, request: Vec<Bytes>) -> Result<Call> {
+    if let Some(command) = commands::find(name) {
         return Call::new(command, request).map_err(|_| arity_error());
     }
     if CONNECTION_COMMANDS.split(' ').any(|command| command == name.as_str()) {

@@ -12,10 +12,12 @@ use super::cache::{ScriptCache, normalize_hash, sha1};
 use super::dispatch::Writes;
 use super::interpreter::{Interpreter, Run};
 use super::limits::{MAX_SCRIPT_BYTES, out_of_memory};
+use super::pool::InterpreterPool;
 use super::shebang::{self, Declaration};
-use crate::access::Role;
+use crate::access::{Context, Role};
 use crate::arguments::{Arguments, Keyword};
 use crate::commands::scan::is_flush_mode;
+use crate::deadline::{Deadline, needs_own_thread, not_busy};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::integer;
@@ -24,15 +26,13 @@ use crate::reply::Reply;
 /// The scripts of a node. No lock is held while a script runs, so none waits for another.
 pub(crate) struct ScriptEngine {
     timeout: Duration,
-    /// A script takes one of these, or creates one. The caller limits the concurrent scripts, and
-    /// thereby the number of interpreters.
-    idle_interpreters: Mutex<Vec<Interpreter>>,
+    interpreters: InterpreterPool,
     cache: Mutex<ScriptCache>,
 }
 
 impl ScriptEngine {
     pub(crate) fn new(timeout: Duration) -> Self {
-        Self { timeout, idle_interpreters: Mutex::default(), cache: Mutex::default() }
+        Self { timeout, interpreters: InterpreterPool::default(), cache: Mutex::default() }
     }
 
     /// Returns whether the script that `EVAL` or `EVALSHA` names has the flag `no-writes`.
@@ -79,8 +79,11 @@ impl ScriptEngine {
         if !is_read_only || delays_writes(keyspace) {
             keyspace.context.access.require(Role::Write, command)?;
         }
-        let hash =
-            if action.takes_hash() { normalize_hash(text_or_hash) } else { self.load(&text)? };
+        let hash = if action.takes_hash() {
+            normalize_hash(text_or_hash)
+        } else {
+            self.load(&text, &keyspace.context)?
+        };
         if source.declaration == Declaration::Writes {
             if is_read_only {
                 let message = "Can not execute a script with write flag using *_ro command.";
@@ -97,32 +100,45 @@ impl ScriptEngine {
 
     /// Runs a script until its own time limit, or until that of the enclosing transaction.
     fn run_with_timeout(&self, run: Run<'_>, keyspace: &mut Keyspace<'_>) -> Result<Reply> {
-        let outer_deadline = keyspace.deadline;
+        let outer_deadline = keyspace.deadline.clone();
+        let is_provisional = outer_deadline.as_ref().is_some_and(Deadline::is_provisional);
         // A script can select another database for itself.
         let outer_context = Arc::clone(&keyspace.context);
-        let result = self.with_interpreter(|interpreter| {
-            let own_deadline = keyspace.resources.now() + self.timeout;
-            keyspace.deadline = Some(outer_deadline.unwrap_or(own_deadline).min(own_deadline));
+        let result = self.with_interpreter(&outer_context, |interpreter| {
+            let expires_at = keyspace.resources.now() + self.timeout;
+            if let Some(deadline) = &mut keyspace.deadline
+                && expires_at < deadline.expires_at
+            {
+                deadline.expires_at = expires_at;
+                deadline.setting = "redis.script_timeout_ms";
+            }
             interpreter.run(run, keyspace)
         });
         keyspace.deadline = outer_deadline;
         keyspace.context = outer_context;
+        // The script gets its full memory only on a thread of its own.
+        if is_provisional && result.as_ref().is_err_and(is_memory_failure) {
+            return Err(needs_own_thread());
+        }
         result
     }
 
-    fn with_interpreter<T>(&self, work: impl FnOnce(&mut Interpreter) -> Result<T>) -> Result<T> {
-        let idle = self.idle_interpreters.lock().pop();
-        let mut interpreter = match idle {
+    fn with_interpreter<T>(
+        &self,
+        context: &Arc<Context>,
+        work: impl FnOnce(&mut Interpreter) -> Result<T>,
+    ) -> Result<T> {
+        let mut interpreter = match self.interpreters.take(&context.access) {
             Some(interpreter) => interpreter,
             None => Interpreter::new()?,
         };
         // mlua panics if the memory limit keeps it from growing its table of references.
         let Ok(result) = catch_unwind(AssertUnwindSafe(|| work(&mut interpreter))) else {
-            return Err(Error::fatal("ERR the interpreter failed; nothing was changed"));
+            return Err(interpreter_failure());
         };
         // A failed allocation can leave a table half resized, so no other script gets that state.
-        if !result.as_ref().is_err_and(|error| *error == out_of_memory()) {
-            self.idle_interpreters.lock().push(interpreter);
+        if !result.as_ref().is_err_and(is_memory_failure) {
+            self.interpreters.put(interpreter, Arc::clone(context));
         }
         result
     }
@@ -135,24 +151,22 @@ impl ScriptEngine {
             keyspace.context.access.require(Role::Write, arguments.command())?;
         }
         match (keyword.as_str(), arguments.rest()) {
-            ("load", [text]) => self.load(text).map(Reply::text),
+            ("load", [text]) => self.load(text, &keyspace.context).map(Reply::text),
             ("exists", hashes) if !hashes.is_empty() => {
                 let exists = |hash: &Bytes| self.is_cached(&normalize_hash(hash)).into();
                 Ok(Reply::Array(hashes.iter().map(exists).collect()))
             }
             ("flush", []) => Ok(self.flush()),
             ("flush", [mode]) if is_flush_mode(mode) => Ok(self.flush()),
-            // No script needs to be killed, because each ends at its time limit.
-            ("kill", []) => Err(Error::new("NOTBUSY No scripts in execution right now.")),
+            // The session runs it, except in a transaction, which runs between scripts.
+            ("kill", []) => Err(not_busy()),
             _ => Err(Error::subcommand("SCRIPT", subcommand)),
         }
     }
 
     fn flush(&self) -> Reply {
         *self.cache.lock() = ScriptCache::default();
-        // The interpreters are freed after the lock is released.
-        let interpreters = std::mem::take(&mut *self.idle_interpreters.lock());
-        drop(interpreters);
+        self.interpreters.clear();
         Reply::OK
     }
 
@@ -161,16 +175,26 @@ impl ScriptEngine {
     }
 
     /// Compiles and caches a script, and returns its hash.
-    fn load(&self, text: &Bytes) -> Result<String> {
+    fn load(&self, text: &Bytes, context: &Arc<Context>) -> Result<String> {
         check_len(text)?;
         let hash = sha1(text);
         if !self.is_cached(&hash) {
             let code = shebang::parse(text)?.code;
-            self.with_interpreter(|interpreter| interpreter.compile(&hash, code).map(drop))?;
+            self.with_interpreter(context, |interpreter| {
+                interpreter.compile(&hash, code).map(drop)
+            })?;
             self.cache.lock().insert(hash.clone(), text.clone());
         }
         Ok(hash)
     }
+}
+
+fn interpreter_failure() -> Error {
+    Error::fatal("ERR the interpreter failed; nothing was changed")
+}
+
+fn is_memory_failure(error: &Error) -> bool {
+    *error == out_of_memory() || *error == interpreter_failure()
 }
 
 /// Returns whether the command runs in order with the writes. A token that may change nothing must

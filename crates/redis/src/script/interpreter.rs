@@ -7,14 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mlua::{
-    Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value, VmState,
-};
+use mlua::{Function, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value};
 
 use super::cache::ENTRY_BYTES;
-use super::dispatch::{Dispatcher, Writes};
+use super::dispatch::{Dispatcher, Request, Writes};
 use super::library;
-use super::limits::{Limits, MAX_MEMORY_BYTES, out_of_memory};
+use super::limits::{Limits, out_of_memory};
 use super::values::{self, ReplyBuilder};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
@@ -22,8 +20,6 @@ use crate::reply::Reply;
 
 /// The total size of the texts of the scripts that stay compiled.
 const COMPILED_BYTES: usize = 2 << 20;
-/// One instruction can take more than 100 ms, as a comparison of long strings of zero bytes does.
-const INSTRUCTIONS_PER_CHECK: u32 = 4;
 
 /// One run of a script.
 #[derive(Clone, Copy)]
@@ -76,15 +72,12 @@ impl Interpreter {
         let natives = library::native_functions(&lua, &limits)?;
         let (globals, run) = prelude.call((natives, library::lua_modules(&lua)?, Value::NULL))?;
 
-        lua.set_memory_limit(MAX_MEMORY_BYTES)?;
-        let hook_limits = Arc::clone(&limits);
-        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
-        // Only a global hook also runs in coroutines.
-        lua.set_global_hook(triggers, move |lua, _| {
-            hook_limits.check(lua)?;
-            Ok(VmState::Continue)
-        })?;
+        limits.install(&lua)?;
         Ok(Self { lua, globals, run, limits, compiled: BTreeMap::new(), compiled_bytes: 0 })
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.lua.used_memory()
     }
 
     /// Returns the function of a script, which it compiles if necessary.
@@ -112,17 +105,21 @@ impl Interpreter {
     /// because an `Err` would discard its earlier writes, which Redis keeps.
     pub(super) fn run(&mut self, run: Run<'_>, keyspace: &mut Keyspace<'_>) -> Result<Reply> {
         let function = self.compile(run.hash, run.code)?;
-        self.limits.start(&self.lua, keyspace);
+        self.limits.start(&self.lua, keyspace).map_err(|error| failure(&error))?;
         library::seed_random(&self.lua, keyspace.resources.random(usize::MAX) as u64);
         let mut dispatcher = Dispatcher::new(keyspace, run.writes);
-        let result = self.call(&function, run, &mut dispatcher);
+        let result = self.call(&function, run, &mut dispatcher).map_err(|error| failure(&error));
         let fatal_error = dispatcher.into_fatal_error();
         self.limits.finish(&self.lua).map_err(|error| failure(&error))?;
+        // The caller must learn of it even after the deadline, to discard this interpreter.
+        if result.as_ref().is_err_and(|error| *error == out_of_memory()) {
+            return result;
+        }
         // These take precedence, because they can surface as any error of the script.
         keyspace.check_time()?;
         match fatal_error {
             Some(error) => Err(error),
-            None => result.map_err(|error| failure(&error)),
+            None => result,
         }
     }
 
@@ -135,23 +132,28 @@ impl Interpreter {
         let keys = self.string_sequence(run.keys)?;
         let arguments = self.string_sequence(run.arguments)?;
         let has_one_line = memchr::memchr2(b'\r', b'\n', run.code.trim_ascii_end()).is_none();
-        let outcome: Option<Table> = self.lua.scope(|scope| {
-            let dispatch = scope.create_function_mut(|lua, request: Table| {
-                dispatcher.dispatch(lua, &self.limits, &request)
+        self.limits.adapt_hook(&self.lua)?;
+        let (resp, result, message, line): (Option<u8>, Value, Option<LuaString>, Option<usize>) =
+            self.lua.scope(|scope| {
+                let dispatch =
+                    scope.create_function_mut(|lua, (resp, is_check, count, values)| {
+                        dispatcher.dispatch(
+                            lua,
+                            &self.limits,
+                            &Request { resp, is_check, count, values },
+                        )
+                    })?;
+                self.run.call((function, keys, arguments, dispatch, has_one_line))
             })?;
-            self.run.call((function, keys, arguments, dispatch, has_one_line))
-        })?;
-        let Some(outcome) = outcome else { return Err(mlua::Error::external(out_of_memory())) };
-        if let Some(message) = outcome.raw_get::<Option<LuaString>>("message")? {
-            let line = outcome.raw_get("line")?;
+        let Some(resp) = resp else { return Err(mlua::Error::external(out_of_memory())) };
+        if let Some(message) = message {
             return Ok(Reply::Error(raised_error(&message.to_string_lossy(), run.hash, line)));
         }
-        let protocol = values::protocol(outcome.raw_get("resp")?);
-        ReplyBuilder::new(&self.lua, &self.limits, protocol).build(&outcome.raw_get("result")?)
+        ReplyBuilder::new(&self.lua, &self.limits, values::protocol(resp)).build(&result)
     }
 
     fn string_sequence(&self, strings: &[Bytes]) -> mlua::Result<Table> {
-        let table = self.lua.create_table()?;
+        let table = self.lua.create_table_with_capacity(strings.len(), 0)?;
         for (index, string) in (1_usize..).zip(strings) {
             self.limits.check(&self.lua)?;
             table.raw_set(index, self.lua.create_string(string)?)?;

@@ -1,12 +1,15 @@
 //! The limits on the time and the memory of a script.
+//!
+//! A hook checks them between instructions. Only large values make an instruction slow, or let a few
+//! instructions fill the memory with garbage. The hook therefore runs rarely while the heap is small.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Instant;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
-use mlua::Lua;
+use mlua::{HookTriggers, Lua, VmState};
 use mutex::Mutex;
 
+use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::resources::Clock;
@@ -14,11 +17,18 @@ use crate::resources::Clock;
 /// Maximum size of a script. Compiling cannot be interrupted, and its time can be quadratic.
 pub(super) const MAX_SCRIPT_BYTES: usize = 64 << 10;
 /// Maximum memory of an interpreter, including its compiled scripts and its garbage.
-pub(super) const MAX_MEMORY_BYTES: usize = 64 << 20;
+const MAX_MEMORY_BYTES: usize = 64 << 20;
 /// Maximum size of a string that a library builds outside the interpreter's memory.
 const MAX_BUFFER_BYTES: usize = MAX_MEMORY_BYTES / 2;
 /// An interpreter that has more memory than this after a script collects its garbage.
 const IDLE_MEMORY_BYTES: usize = 8 << 20;
+/// The memory that a script may allocate before it moves to a thread of its own. It bounds the time
+/// between two checks on a thread that other clients need.
+const PROVISIONAL_MEMORY_BYTES: usize = 4 << 20;
+const INSTRUCTIONS_PER_CHECK: u32 = 100;
+/// A heap of this size can have strings whose comparison takes more than 100 ms.
+const LARGE_HEAP_BYTES: usize = 10 << 20;
+const LARGE_HEAP_INSTRUCTIONS_PER_CHECK: u32 = 4;
 
 pub(super) fn out_of_memory() -> Error {
     Error::too_large("the memory of the script", MAX_MEMORY_BYTES)
@@ -34,30 +44,76 @@ pub(super) fn check_buffer(bytes: usize) -> mlua::Result<()> {
 }
 
 /// The end of a script's time, with the clock that measures it.
-struct Deadline {
+struct Timer {
     clock: Clock,
-    expires_at: Instant,
+    deadline: Deadline,
 }
 
 /// The limits of the running script, which an interpreter shares with its hook and its libraries.
 #[derive(Default)]
 pub(super) struct Limits {
-    deadline: Mutex<Option<Deadline>>,
+    timer: Mutex<Option<Timer>>,
+    /// The running script has reached [`LARGE_HEAP_BYTES`].
+    has_large_heap: AtomicBool,
     /// The memory use at which the next full garbage collection is due.
     collect_at_bytes: AtomicUsize,
 }
 
 impl Limits {
-    /// Applies the deadline of `keyspace` to the next script.
-    pub(super) fn start(&self, lua: &Lua, keyspace: &Keyspace<'_>) {
-        let clock = &keyspace.resources.clock;
-        *self.deadline.lock() =
-            keyspace.deadline.map(|expires_at| Deadline { clock: Arc::clone(clock), expires_at });
-        self.schedule_collection(lua);
+    /// Starts to enforce the limits in a new interpreter.
+    pub(super) fn install(self: &Arc<Self>, lua: &Lua) -> mlua::Result<()> {
+        lua.set_memory_limit(MAX_MEMORY_BYTES)?;
+        self.set_hook(lua, INSTRUCTIONS_PER_CHECK)
     }
 
-    pub(super) fn finish(&self, lua: &Lua) -> mlua::Result<()> {
-        *self.deadline.lock() = None;
+    /// Sets the hook of the running coroutine, which those that it creates inherit.
+    fn set_hook(self: &Arc<Self>, lua: &Lua, instructions: u32) -> mlua::Result<()> {
+        let limits = Arc::clone(self);
+        let triggers = HookTriggers::new().every_nth_instruction(instructions);
+        // Only a global hook also runs in coroutines.
+        lua.set_global_hook(triggers, move |lua, _| {
+            limits.adapt_hook(lua)?;
+            limits.check(lua)?;
+            Ok(VmState::Continue)
+        })
+    }
+
+    /// Makes the hook frequent if the heap has become large.
+    pub(super) fn adapt_hook(self: &Arc<Self>, lua: &Lua) -> mlua::Result<()> {
+        if self.has_large_heap.load(Relaxed) || lua.used_memory() < LARGE_HEAP_BYTES {
+            return Ok(());
+        }
+        self.has_large_heap.store(true, Relaxed);
+        self.set_hook(lua, LARGE_HEAP_INSTRUCTIONS_PER_CHECK)
+    }
+
+    /// Each coroutine counts its own instructions, so many short ones would never reach the hook.
+    pub(super) fn check_after_resume(self: &Arc<Self>, lua: &Lua) -> mlua::Result<()> {
+        if self.has_large_heap.load(Relaxed) {
+            self.set_hook(lua, LARGE_HEAP_INSTRUCTIONS_PER_CHECK)?;
+        }
+        self.check(lua)
+    }
+
+    /// Applies the deadline of `keyspace` to the next script.
+    pub(super) fn start(&self, lua: &Lua, keyspace: &Keyspace<'_>) -> mlua::Result<()> {
+        if keyspace.deadline.as_ref().is_some_and(Deadline::is_provisional) {
+            lua.set_memory_limit(
+                MAX_MEMORY_BYTES.min(lua.used_memory() + PROVISIONAL_MEMORY_BYTES),
+            )?;
+        }
+        let clock = Arc::clone(&keyspace.resources.clock);
+        *self.timer.lock() = keyspace.deadline.clone().map(|deadline| Timer { clock, deadline });
+        self.schedule_collection(lua);
+        Ok(())
+    }
+
+    pub(super) fn finish(self: &Arc<Self>, lua: &Lua) -> mlua::Result<()> {
+        *self.timer.lock() = None;
+        lua.set_memory_limit(MAX_MEMORY_BYTES)?;
+        if self.has_large_heap.swap(false, Relaxed) {
+            self.set_hook(lua, INSTRUCTIONS_PER_CHECK)?;
+        }
         if lua.used_memory() > IDLE_MEMORY_BYTES {
             lua.gc_collect()?;
         }
@@ -65,8 +121,8 @@ impl Limits {
     }
 
     pub(super) fn is_overdue(&self) -> bool {
-        match &*self.deadline.lock() {
-            Some(Deadline { clock, expires_at }) => clock() > *expires_at,
+        match &*self.timer.lock() {
+            Some(Timer { clock, deadline }) => deadline.check(clock()).is_err(),
             None => false,
         }
     }
@@ -90,9 +146,8 @@ impl Limits {
         Ok(())
     }
 
-    /// Lua 5.1 does not collect garbage when an allocation fails, and its incremental collector
-    /// falls behind a script that allocates large strings. Garbage may therefore fill only a
-    /// quarter of the free memory.
+    /// Lua 5.1 does not collect garbage when an allocation fails, and by itself only when the heap
+    /// has doubled. Garbage may therefore fill only a quarter of the free memory.
     fn schedule_collection(&self, lua: &Lua) {
         let used = lua.used_memory();
         let free = MAX_MEMORY_BYTES.saturating_sub(used);

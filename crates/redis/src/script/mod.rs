@@ -7,14 +7,17 @@
 //! | Flaw | Measure |
 //! | --- | --- |
 //! | Bytecode is not verified | Only source code is compiled |
+//! | CVE-2022-24735, CVE-2022-24736: a script changes the shared globals | The globals and the libraries are read-only |
+//! | CVE-2022-24834, CVE-2024-31449: overflows in `cjson`, `cmsgpack` and `bit` | These libraries and `struct` are written in Rust |
+//! | CVE-2024-46981: a script manipulates the garbage collector | `collectgarbage` cannot stop or tune it, and a script cannot create a finalizer |
 //! | CVE-2025-46817: overflow in `unpack` | The prelude checks the range first |
 //! | CVE-2025-46818: a script changes another's environment | There is no `getfenv`, `setfenv` or `newproxy`, and shared metatables are hidden |
 //! | CVE-2025-46819: overflow in the lexer | It needs 2 GiB of code, and the limit is 64 KiB |
 //! | CVE-2025-49844: use after free in the parser | It needs a reader function, and the parser gets only buffers |
+//! | CVE-2025-67733: an error reply injects further replies | The encoder replaces the line breaks in errors and statuses |
 //! | Hash collisions of long strings | Each loop that creates strings checks the time limit |
 //!
-//! The fix for CVE-2014-5461 is part of `mlua`'s copy. The libraries `bit`, `cjson`, `cmsgpack` and
-//! `struct`, in which Redis has had further flaws, are written in Rust here.
+//! The fix for CVE-2014-5461 is part of `mlua`'s copy. Tokens with different rights share no interpreter.
 //!
 //! Without the feature `lua`, these commands exist and return an error.
 
@@ -32,6 +35,8 @@ mod library;
 mod limits;
 #[cfg(feature = "lua")]
 mod pattern;
+#[cfg(feature = "lua")]
+mod pool;
 #[cfg(feature = "lua")]
 mod shebang;
 #[cfg(all(test, feature = "lua"))]
@@ -97,7 +102,7 @@ pub(crate) const COMMANDS: &[ScriptCommand] = &[
 pub(crate) struct ScriptCall {
     command: &'static ScriptCommand,
     /// The name of the command, followed by its arguments.
-    request: Vec<Bytes>,
+    pub(crate) request: Vec<Bytes>,
 }
 
 impl ScriptCall {

@@ -4,9 +4,15 @@
 -- if its time is bounded by the memory limit, because the time limit cannot interrupt it.
 
 local natives, modules, null = ...
+local select, type = select, type
+
+-- Each collection completes in one step. An incremental one falls behind a script that allocates large strings.
+collectgarbage("setstepmul", 0)
 
 -- Lua's limit on the arguments and results of a C function.
 local MAX_VALUES = 8000
+-- A command with more words reaches `dispatch` in a table.
+local MAX_DIRECT_WORDS = 64
 -- Maximum total size of the strings that one C function may have to convert into numbers.
 local MAX_CONVERTED_BYTES = 32 * 2 ^ 20
 local OUT_OF_MEMORY = "not enough memory"
@@ -165,6 +171,7 @@ function env.xpcall(body, handler) return finish_xpcall(body, handler, pcall(bod
 local coroutines = support.pick(coroutine, "create running status yield")
 
 local function finish_resume(is_ok, ...)
+  natives.base.check_after_resume()
   if is_ok then return true, ... end
   return false, catch(nil, (...))
 end
@@ -172,6 +179,7 @@ end
 function coroutines.resume(...) return finish_resume(coroutine.resume(...)) end
 
 local function finish_wrapped(is_ok, ...)
+  natives.base.check_after_resume()
   if is_ok then return ... end
   local problem = catch(nil, (...))
   error(problem)
@@ -243,18 +251,24 @@ local dispatch, resp
 
 local function error_table(message) return { err = "ERR " .. message } end
 
-local function raise_if_error(reply)
-  if type(reply) == "table" and reply.err then error(reply) end
-  return reply
+local function command_function(options)
+  local raises, is_check = options.raises, options.is_check
+  return function(...)
+    local count = select("#", ...)
+    local reply, is_error
+    if count <= MAX_DIRECT_WORDS then
+      reply, is_error = dispatch(resp, is_check, count, ...)
+    else
+      reply, is_error = dispatch(resp, is_check, count, { ... })
+    end
+    if is_error and raises then error(reply) end
+    return reply
+  end
 end
 
-function redis.pcall(...) return dispatch({ count = select("#", ...), resp = resp, ... }) end
-
-function redis.call(...) return raise_if_error(dispatch({ count = select("#", ...), resp = resp, ... })) end
-
-function redis.acl_check_cmd(...)
-  return raise_if_error(dispatch({ count = select("#", ...), resp = resp, is_check = true, ... }))
-end
+redis.call = command_function({ raises = true, is_check = false })
+redis.pcall = command_function({ raises = false, is_check = false })
+redis.acl_check_cmd = command_function({ raises = true, is_check = true })
 
 function redis.setresp(...)
   if select("#", ...) ~= 1 then error(error_table("redis.setresp() requires one argument.")) end
@@ -347,8 +361,8 @@ local function record_line(problem)
   return problem
 end
 
--- Returns a table with the script's `result` and its `resp`, or with the `message` and the `line` of
--- its error. Returns nil if the memory was exhausted.
+-- Returns the script's `resp` and its result, followed by the message and the line of its error if it
+-- has one. Returns nil if the memory was exhausted.
 local function run(script, keys, arguments, script_dispatch, script_has_one_line)
   env.KEYS, env.ARGV = keys, arguments
   dispatch, resp = script_dispatch, 2
@@ -356,11 +370,11 @@ local function run(script, keys, arguments, script_dispatch, script_has_one_line
   reset_cjson()
   local is_ok, result = xpcall(script, record_line)
   env.KEYS, env.ARGV, dispatch = nil, nil, nil
-  if is_ok then return { result = result, resp = resp } end
+  if is_ok then return resp, result end
   if result == OUT_OF_MEMORY then return nil end
   if is_limit(result) then error(result, 0) end
-  if type(result) == "table" then return { message = error_text(result) or "ERR unknown error", line = error_line } end
-  return { message = "ERR " .. tostring(relocate(result, error_line)), line = error_line }
+  if type(result) == "table" then return resp, nil, error_text(result) or "ERR unknown error", error_line end
+  return resp, nil, "ERR " .. tostring(relocate(result, error_line)), error_line
 end
 
 return globals, run

@@ -37,6 +37,7 @@ fn script_that_exceeds_its_time_changes_nothing() {
         "xpcall(function() while true do end end, function() while true do end end)",
         "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
         "while true do pcall(coroutine.wrap(function() while true do end end)) end",
+        "local function f(n) if n > 0 then coroutine.wrap(f)(n - 1) coroutine.wrap(f)(n - 1) end end f(50)",
         "loadstring('while true do end')()",
         "pcall(string.find, ('a'):rep(5000), ('.-'):rep(30) .. 'b')",
         "string.gsub(('a'):rep(5000), ('a*'):rep(30) .. 'b', '')",
@@ -186,5 +187,22 @@ fn many_different_scripts_stay_usable() {
     let mut server = untimed_server();
     for number in 0..9000 {
         assert_eq!(server.eval(&format!("return {number}")), format!(":{number}"));
+    }
+}
+
+/// The time limit allows 250 readings of the clock.
+#[test]
+fn loop_reads_clock_rarely() {
+    let mut server = Server::with_clock(Duration::from_millis(1));
+    assert_eq!(server.eval("local n = 0 for i = 1, 5000 do n = n + 1 end return n"), ":5000");
+}
+
+#[test]
+fn script_that_moves_to_own_thread_takes_effect_once() {
+    for work in ["for i = 1, 5000 do end", "pcall(string.rep, 'x', 6e6)"] {
+        let mut server = Server::with_clock(Duration::from_millis(1));
+        server.store.moves_long_writes = true;
+        let script = format!("local n = redis.call('incr', 'n') {work} return n");
+        assert_eq!(server.eval(&script), ":1", "{work}");
     }
 }

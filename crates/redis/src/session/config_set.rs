@@ -1,35 +1,64 @@
-//! `CONFIG SET`, which changes only `notify-keyspace-events`.
+//! `CONFIG SET`, which changes only `notify-keyspace-events` and the settings of the slow log.
 
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::slow_commands::slow_log;
 use super::{Node, Session};
 use crate::access::Role;
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result, excerpt};
+use crate::number::integer;
 use crate::pubsub::EventFlags;
 use crate::reply::Reply;
 
 pub(super) const EVENT_FLAGS: &str = "notify-keyspace-events";
+pub(super) const SLOW_LOG_THRESHOLD: &str = "slowlog-log-slower-than";
+pub(super) const SLOW_LOG_LEN: &str = "slowlog-max-len";
 
-/// `CONFIG SET notify-keyspace-events flags`
+/// `CONFIG SET name value [name value ...]`
 pub(super) fn set(
     session: &mut Session,
     node: &dyn Node,
     arguments: Arguments<'_>,
 ) -> Result<Reply> {
     let pairs = arguments.pairs().map_err(|_| Error::arity("config|set"))?;
-    let mut flags = None;
-    for [name, value] in pairs {
-        if Keyword::new(name).as_str() != EVENT_FLAGS {
-            return Err(Error::generic(format_args!(
-                "CONFIG SET supports only {EVENT_FLAGS}, not '{}'; other settings are in the \
-                 replica's configuration",
-                excerpt(name)
-            )));
-        }
-        flags = Some(parse_flags(value)?);
+    if pairs.is_empty() {
+        return Err(Error::arity("config|set"));
     }
-    let flags = flags.ok_or_else(|| Error::arity("config|set"))?;
+    let mut flags = None;
+    let mut numbers = Vec::new();
+    for [name, value] in pairs {
+        match Keyword::new(name).as_str() {
+            EVENT_FLAGS => flags = Some(parse_flags(value)?),
+            SLOW_LOG_THRESHOLD => {
+                numbers.push((&slow_log(node)?.threshold_us, parse_number(name, value, -1)?))
+            }
+            SLOW_LOG_LEN => numbers.push((&slow_log(node)?.max_len, parse_number(name, value, 0)?)),
+            _ => {
+                return Err(Error::generic(format_args!(
+                    "CONFIG SET supports only {EVENT_FLAGS} and slowlog-*, not '{}'; other \
+                     settings are in the replica's configuration",
+                    excerpt(name)
+                )));
+            }
+        }
+    }
     session.reject_in_transaction()?;
+    if !numbers.is_empty() && !session.context.access.is_admin {
+        return Err(Error::new(
+            "NOPERM changing slowlog-* needs the role `admin` without prefixes",
+        ));
+    }
+    if let Some(flags) = flags {
+        set_flags(session, node, flags)?;
+    }
+    for (setting, number) in numbers {
+        setting.store(number, Relaxed);
+    }
+    Ok(Reply::OK)
+}
 
+fn set_flags(session: &mut Session, node: &dyn Node, flags: EventFlags) -> Result<()> {
     let access = &session.context.access;
     if access.require(Role::Write, "config|set").is_ok() && !access.is_restricted() {
         session.pubsub_update().event_flags = Some(flags);
@@ -40,7 +69,17 @@ pub(super) fn set(
              redis.notify_keyspace_events in the replica's configuration instead"
         )));
     }
-    Ok(Reply::OK)
+    Ok(())
+}
+
+fn parse_number(name: &[u8], value: &[u8], min: i64) -> Result<i64> {
+    integer(value).ok().filter(|number| *number >= min).ok_or_else(|| {
+        Error::generic(format_args!(
+            "CONFIG SET failed (possibly related to argument '{}') - argument must be an integer \
+             of at least {min}",
+            excerpt(name)
+        ))
+    })
 }
 
 fn parse_flags(value: &[u8]) -> Result<EventFlags> {

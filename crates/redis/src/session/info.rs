@@ -134,6 +134,10 @@ fn memory(fields: &mut Fields, topology: &Topology, statistics: &Statistics) {
     fields.add_size("used_memory", statistics.data_bytes);
     fields.add_size("used_memory_rss", statistics.resident_bytes);
     fields.add_size("used_memory_peak", statistics.peak_data_bytes);
+    if let (Some(used), Some(peak)) = (statistics.data_bytes, statistics.peak_data_bytes) {
+        let percent = if peak == 0 { 100.0 } else { 100.0 * used as f64 / peak as f64 };
+        fields.add("used_memory_peak_perc", format_args!("{percent:.2}%"));
+    }
     fields.add_size("maxmemory", Some(topology.eviction_limit.unwrap_or(0)));
     fields.add("maxmemory_policy", topology.eviction_policy());
 }

@@ -10,6 +10,7 @@ mod info;
 mod reply_mode;
 mod sentinel;
 mod server;
+mod slow_commands;
 mod statistics;
 mod subscriptions;
 mod table;
@@ -31,6 +32,7 @@ use crate::pubsub::{Interest, PubSubUpdate};
 use crate::reply::Reply;
 use crate::request::{Parser, Violation};
 use crate::script::ScriptCall;
+use crate::shared::Shared;
 use crate::wait::Unblock;
 use crate::watch::WatchedKey;
 use clients::Library;
@@ -60,6 +62,14 @@ pub trait Node {
     fn deauthenticate(&mut self) {}
 
     fn topology(&self) -> Topology;
+
+    /// Returns the state against which batches run, for `SLOWLOG` and `SCRIPT KILL`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    fn shared(&self) -> Option<&Shared> {
+        None
+    }
 
     /// Returns the measurements that this connection may see.
     fn statistics(&self) -> Statistics {
@@ -323,6 +333,9 @@ impl Session {
         let work = match command {
             AnyCommand::Keyed(command) => Call::new(command, request)
                 .and_then(|call| self.queue_if_in_transaction(Work::Call(call))),
+            AnyCommand::Script(command) if self.is_script_kill(command.name, &request) => {
+                self.kill_script(node).map(Work::Reply)
+            }
             AnyCommand::Script(command) => ScriptCall::new(command, request)
                 .and_then(|call| self.queue_if_in_transaction(Work::Script(call))),
             AnyCommand::Local(command) => self.run_local(command, &request, node),

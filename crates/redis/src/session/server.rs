@@ -1,10 +1,13 @@
 //! The commands that describe the server.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 
 use super::InMulti::Queued;
-use super::config_set::{self, EVENT_FLAGS};
+use super::config_set::{self, EVENT_FLAGS, SLOW_LOG_LEN, SLOW_LOG_THRESHOLD};
 use super::info::info;
+use super::slow_commands::{slow_log, slowlog};
 use super::{AnyCommand, LocalCommand, Node, Session};
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::arguments::{Arguments, Keyword};
@@ -23,6 +26,7 @@ pub(super) const COMMANDS: &[LocalCommand] = &[
     LocalCommand { name: "waitaof", arity: Exactly(3), in_multi: Queued, run: waitaof },
     LocalCommand { name: "command", arity: AtLeast(0), in_multi: Queued, run: command },
     LocalCommand { name: "config", arity: AtLeast(1), in_multi: Queued, run: config },
+    LocalCommand { name: "slowlog", arity: AtLeast(1), in_multi: Queued, run: slowlog },
 ];
 
 /// `ROLE`
@@ -130,7 +134,7 @@ fn config(
         ));
     }
     let topology = node.topology();
-    let settings = [
+    let mut settings = vec![
         ("appendonly", Reply::text("yes")),
         ("appendfsync", Reply::text("always")),
         ("save", Reply::text("")),
@@ -140,6 +144,10 @@ fn config(
         ("maxmemory-policy", Reply::text(topology.eviction_policy())),
         (EVENT_FLAGS, Reply::text(topology.event_flags)),
     ];
+    if let Ok(log) = slow_log(node) {
+        settings.push((SLOW_LOG_THRESHOLD, Reply::text(log.threshold_us.load(Relaxed))));
+        settings.push((SLOW_LOG_LEN, Reply::text(log.max_len.load(Relaxed))));
+    }
     let is_selected = |name: &str| {
         let mut lowercase_patterns = patterns.iter().map(|pattern| Keyword::new(pattern));
         lowercase_patterns

@@ -13,6 +13,7 @@ use super::Settings;
 /// The name of the table.
 const SECTION: &str = "redis";
 const MIN_SUBSCRIBER_BUFFER_BYTES: usize = 64 << 10;
+const MAX_TIMEOUT_MS: u64 = 3_600_000;
 
 /// The listeners for Redis clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +27,10 @@ pub(crate) struct RedisSettings {
     pub listeners: NamedListeners,
     /// The level that a write reaches before its reply.
     pub ack: AckLevel,
+    /// The time limit of a command, a transaction or a script.
+    pub command_timeout_ms: u64,
     pub scripts: bool,
+    /// A shorter time limit for scripts, or 0.
     pub script_timeout_ms: u64,
     /// The letters of Redis's `notify-keyspace-events`.
     pub notify_keyspace_events: String,
@@ -43,8 +47,9 @@ impl Default for RedisSettings {
             advertise: String::new(),
             listeners: NamedListeners::default(),
             ack: AckLevel::Quorum,
+            command_timeout_ms: 60_000,
             scripts: true,
-            script_timeout_ms: 250,
+            script_timeout_ms: 0,
             notify_keyspace_events: String::new(),
             subscriber_buffer_bytes: 32 << 20,
             snapshot_values: false,
@@ -76,16 +81,25 @@ impl RedisSettings {
         }
     }
 
+    pub(crate) fn command_timeout(&self) -> Duration {
+        Duration::from_millis(self.command_timeout_ms)
+    }
+
     pub(crate) fn script_timeout(&self) -> Option<Duration> {
-        self.scripts.then(|| Duration::from_millis(self.script_timeout_ms))
+        self.scripts.then(|| match self.script_timeout_ms {
+            0 => self.command_timeout(),
+            timeout_ms => Duration::from_millis(timeout_ms),
+        })
     }
 }
 
 impl Settings {
     pub(super) fn validate_redis(&self) -> Result<(), String> {
-        // A script delays all writes, and the shortest lease has 2 seconds.
-        if !(1..=1000).contains(&self.redis.script_timeout_ms) {
-            return Err("redis.script_timeout_ms must be 1 to 1000".to_owned());
+        if !(1..=MAX_TIMEOUT_MS).contains(&self.redis.command_timeout_ms) {
+            return Err(format!("redis.command_timeout_ms must be 1 to {MAX_TIMEOUT_MS}"));
+        }
+        if self.redis.script_timeout_ms > self.redis.command_timeout_ms {
+            return Err("redis.script_timeout_ms must not exceed redis.command_timeout_ms".into());
         }
         if let Err(error) = self.redis.notify_keyspace_events.parse::<EventFlags>() {
             return Err(format!("redis.notify_keyspace_events: {error}"));
@@ -127,6 +141,16 @@ impl Settings {
 mod tests {
     use super::*;
     use crate::config::Group;
+
+    #[test]
+    fn scripts_have_time_limit_of_commands_unless_theirs_is_set() {
+        let mut settings = Settings::default();
+        assert_eq!(settings.redis.script_timeout(), Some(Duration::from_secs(60)));
+        settings.redis.script_timeout_ms = 250;
+        assert_eq!(settings.redis.script_timeout(), Some(Duration::from_millis(250)));
+        settings.redis.command_timeout_ms = 100;
+        assert!(settings.validate_redis().unwrap_err().contains("must not exceed"));
+    }
 
     #[test]
     fn sharded_store_has_no_listener() {

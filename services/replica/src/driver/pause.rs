@@ -10,15 +10,38 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chassis::clock::Clock;
+use mutex::Mutex;
 use tokio::sync::oneshot;
 
 use super::{Driver, Proposal, Result};
 use crate::view::View;
 use crate::write::WriteError;
 
-/// Time after which writes resume, although the long one has not arrived. It exceeds the time limit of
-/// every command.
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time beyond the limit of a command after which writes resume, although the long one has not arrived.
+const PAUSE_MARGIN: Duration = Duration::from_secs(5);
+
+/// The driver's latest pause, as other tasks see it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum PauseStatus {
+    #[default]
+    Never,
+    /// The driver evaluates no proposal.
+    Active,
+    EndedAt(Instant),
+}
+
+/// Keeps the status active until it is dropped.
+pub(super) struct StatusGuard {
+    status: Arc<Mutex<PauseStatus>>,
+    clock: Clock,
+}
+
+impl Drop for StatusGuard {
+    fn drop(&mut self) {
+        *self.status.lock() = PauseStatus::EndedAt(self.clock.now());
+    }
+}
 
 /// A granted pause. Dropping it resumes the writes.
 pub(crate) struct PausedWrites {
@@ -40,6 +63,7 @@ pub(super) enum Pause {
     Waiting {
         write: oneshot::Receiver<Proposal>,
         deadline: Instant,
+        _status: StatusGuard,
     },
     /// The write has arrived, and waits for the next turn.
     Ending(Box<Proposal>),
@@ -56,8 +80,8 @@ impl Pause {
         *self = write.await.map_or(Self::None, |write| Self::Ending(Box::new(write)));
     }
 
-    /// Ends the pause because its view is no longer the state. The write, if it still comes, fails
-    /// without an effect.
+    /// Ends the pause for a switchover, or because its view is no longer the state. The write, if it
+    /// still comes, fails without an effect.
     pub(super) fn cancel(&mut self) {
         let write = match std::mem::take(self) {
             Self::None => None,
@@ -91,9 +115,13 @@ impl Driver {
             visible: self.core.head().position,
             ..View::empty(Arc::clone(&self.engine))
         };
+        *self.pause_status.lock() = PauseStatus::Active;
+        let guard =
+            StatusGuard { status: Arc::clone(&self.pause_status), clock: self.clock.clone() };
         let (resume, write) = oneshot::channel();
         if request.send(Ok(PausedWrites { view, now_ms, resume })).is_ok() {
-            self.pause = Pause::Waiting { write, deadline: self.clock.now() + PAUSE_TIMEOUT };
+            let deadline = self.clock.now() + self.config.redis.command_timeout() + PAUSE_MARGIN;
+            self.pause = Pause::Waiting { write, deadline, _status: guard };
         }
     }
 

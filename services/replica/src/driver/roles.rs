@@ -190,6 +190,7 @@ impl Driver {
         let member = self.as_primary.replicas.iter().position(|name| **name == *to);
         if let Some(member) = member.filter(|_| self.core.is_primary()) {
             tracing::info!(to, "switchover started; pausing writes");
+            self.pause.cancel();
             self.roles.switchover = Some((MemberId(member as u32), deadline, Some(reply)));
         }
     }

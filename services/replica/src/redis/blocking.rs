@@ -243,7 +243,9 @@ impl BlockingCommand {
     fn may_retry(&self, error: &WriteError) -> bool {
         let timeout = self.server.replica.shared.config.replication.wait_timeout();
         let now = Instant::now();
-        error.is_transient() && now < *self.retry_deadline.get_or_init(|| now + timeout)
+        error.is_transient()
+            && (now < *self.retry_deadline.get_or_init(|| now + timeout)
+                || self.server.replica.are_writes_paused())
     }
 
     fn retry_or_fail(&self, error: WriteError, tracer: &Tracer) -> Next {

@@ -47,7 +47,8 @@ struct Client {
 }
 
 fn access(caller: &Caller) -> Access {
-    let access = Access::new(caller.has(Role::Read), caller.has(Role::Write), caller.prefixes());
+    let access = Access::new(caller.has(Role::Read), caller.has(Role::Write), caller.prefixes())
+        .with_identity(caller.name(), caller.may_all(Role::Admin).is_ok());
     if caller.reads_passively() { access.with_passive_reads() } else { access }
 }
 
@@ -97,6 +98,10 @@ impl Node for Client {
             self.promise.observe(config::Role::Primary);
         }
         topology
+    }
+
+    fn shared(&self) -> Option<&redis::Shared> {
+        Some(&self.server.shared)
     }
 
     fn statistics(&self) -> Statistics {
@@ -244,9 +249,11 @@ impl Connection {
     }
 
     /// Records the `output` of `commands`, and keeps those that have no reply in it.
-    fn reply(&mut self, commands: PendingCommands, output: Output) -> Reply {
+    fn reply(&mut self, commands: PendingCommands, mut output: Output) -> Reply {
         let PendingCommands { batch, from } = commands;
-        let Client { server, promise, throttle, .. } = &mut self.client;
+        let Client { server, promise, throttle, address, .. } = &mut self.client;
+        let name = self.listed_name.as_deref().unwrap_or_default();
+        server.shared.log_slow_commands(&mut output, *address, name);
         // The poll misses a short term as the primary, and spares the clients of Sentinel.
         if !output.errors.is_empty() && batch.kind() != Kind::Local {
             self.must_reconnect |= promise.is_broken_by(server.replica.view().role);

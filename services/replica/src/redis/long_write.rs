@@ -31,16 +31,32 @@ impl Server {
         batch: &Arc<Batch>,
         from: usize,
     ) -> Result<Output, Error> {
-        let deadline = self.replica.deadline_or_default(None);
+        let replica = &self.replica;
+        // It starts with the first failure, because an attempt can take much longer.
+        let mut retry_deadline = None;
         loop {
-            match self.attempt_long_write(batch, from).await {
-                Err(error)
-                    if error.is_transient() && self.replica.shared.clock.now() < deadline =>
-                {
-                    sleep(RETRY_DELAY).await;
-                }
+            let error = match self.attempt_long_write(batch, from).await {
+                Err(error) if error.is_transient() => error,
                 result => return result.map_err(write_error),
+            };
+            let deadline = *retry_deadline.get_or_insert_with(|| replica.deadline_or_default(None));
+            if replica.shared.clock.now() >= deadline && !replica.are_writes_paused() {
+                return Err(write_error(error));
             }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Waits for a pause, behind any earlier long writes.
+    async fn pause_writes(&self) -> Result<PausedWrites, WriteError> {
+        let (request, mut granted) = oneshot::channel();
+        self.replica.submit(Proposal::Pause(request))?;
+        let mut deadline = self.replica.deadline_or_default(None);
+        loop {
+            if let Ok(paused) = timeout_at(deadline.into(), &mut granted).await {
+                return paused.map_err(|_closed| WriteError::Stopped)?;
+            }
+            deadline = self.replica.deadline_after_pause().ok_or(WriteError::Overloaded)?;
         }
     }
 
@@ -49,12 +65,7 @@ impl Server {
         batch: &Arc<Batch>,
         from: usize,
     ) -> Result<Output, WriteError> {
-        let (request, granted) = oneshot::channel();
-        self.replica.submit(Proposal::Pause(request))?;
-        let granted = timeout_at(self.replica.deadline_or_default(None).into(), granted).await;
-        let granted = granted.map_err(|_elapsed| WriteError::Overloaded)?;
-        let paused = granted.map_err(|_closed| WriteError::Stopped)??;
-
+        let paused = self.pause_writes().await?;
         let server = Arc::clone(self);
         let batch = Arc::clone(batch);
         let evaluated = crate::blocking::run("evaluate_long_write", move || {

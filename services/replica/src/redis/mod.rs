@@ -103,15 +103,9 @@ pub(crate) fn serve(
     addresses: RedisAddresses,
 ) {
     let config = &context.config;
-    let clock = context.clock.clone();
     let server = Arc::new(Server {
         replica: replica.clone(),
-        shared: redis::Shared::new(
-            move || clock.now(),
-            rand::random(),
-            config.redis.script_timeout(),
-        )
-        .with_pubsub(Arc::clone(&replica.shared.bus.local)),
+        shared: command_state(context, replica),
         addresses,
         tokens: context.token_verifier(),
         rate_limits: context.rate_limits().clone(),
@@ -139,6 +133,24 @@ pub(crate) fn serve(
             serve_listener(context, &listener, Arc::clone(&server), Arc::clone(&lanes));
         }
     }
+}
+
+/// Creates the state that all commands share.
+fn command_state(context: &Context<Settings>, replica: &ReplicaHandle) -> redis::Shared {
+    let settings = &context.config.redis;
+    let clock = context.clock.clone();
+    let pubsub = Arc::clone(&replica.shared.bus.local);
+    let draining = context.draining.clone();
+    let stop = context.stop.clone();
+    let replica = replica.clone();
+    let is_cancelled = move |kind: redis::Kind| {
+        let has_lost_pause = kind == redis::Kind::Write && !replica.are_writes_paused();
+        has_lost_pause || draining.is_cancelled() || stop.is_cancelled()
+    };
+    redis::Shared::new(move || clock.now(), rand::random(), settings.script_timeout())
+        .with_command_timeout(settings.command_timeout())
+        .with_cancellation(is_cancelled)
+        .with_pubsub(pubsub)
 }
 
 fn serve_listener(

@@ -17,6 +17,8 @@ const MAX_SLOW_KEY_READS: usize = 8;
 const MAX_SNAPSHOT_DOWNLOADS: usize = 8;
 /// Lua scripts that run concurrently outside the driver, each with an interpreter. Further ones wait.
 const MAX_READ_ONLY_SCRIPTS: usize = 4;
+/// Long Redis reads that run concurrently. They do not wait for scripts, which can run for a minute.
+const MAX_LONG_READS: usize = 4;
 /// Collections that change feeds assemble concurrently. Further feeds wait, so that they leave the
 /// other cores to writers.
 const MAX_FEED_VALUE_READS: usize = 2;
@@ -30,6 +32,7 @@ pub(crate) struct ReadLimits {
     discarded: Arc<Semaphore>,
     snapshots: Arc<Semaphore>,
     scripts: Arc<Semaphore>,
+    long_reads: Arc<Semaphore>,
     feed_values: Arc<Semaphore>,
     feed_cache: Arc<Semaphore>,
 }
@@ -42,6 +45,7 @@ impl Default for ReadLimits {
             discarded: Arc::new(Semaphore::new(1)),
             snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOT_DOWNLOADS)),
             scripts: Arc::new(Semaphore::new(MAX_READ_ONLY_SCRIPTS)),
+            long_reads: Arc::new(Semaphore::new(MAX_LONG_READS)),
             feed_values: Arc::new(Semaphore::new(MAX_FEED_VALUE_READS)),
             feed_cache: Arc::new(Semaphore::new(MAX_FEED_CACHE_BYTES)),
         }
@@ -88,6 +92,11 @@ impl ReadLimits {
     /// Waits until another script may run outside the driver.
     pub(crate) async fn script(&self) -> OwnedSemaphorePermit {
         Arc::clone(&self.scripts).acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Waits until another Redis read may run on a thread of its own.
+    pub(crate) async fn long_read(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.long_reads).acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Admits a snapshot download, or rejects it with 503.

@@ -31,8 +31,7 @@ impl RedisNode {
         let mut config = support::config(dir.path());
         change(&mut config);
         let mut options = Options::of::<Config>();
-        // The longest time limit keeps a busy machine from ending a short script.
-        let settings = json!({ "redis": { "listen": ["127.0.0.1:0"], "script_timeout_ms": 1000 } });
+        let settings = json!({ "redis": { "listen": ["127.0.0.1:0"] } });
         options.extensions = options.extensions.with_service(&settings);
         let running = chassis::testing::start_with(config, options, replica::start).await.unwrap();
         Self { running, _dir: dir }

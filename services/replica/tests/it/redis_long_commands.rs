@@ -1,12 +1,16 @@
 //! Scripts and commands that take long: other clients' reads go on, and writes stay atomic.
 
+use chassis::testing::token_entry;
+use replica::Failover;
+use serde_json::json;
 use testkit::eventually;
 
+use crate::cluster_fixture::Cluster;
 use crate::redis_blocking::block;
 use crate::redis_client::{RedisClient, RedisNode, prepare_cluster};
 use crate::redis_large::{fill, lead};
 use crate::redis_operations::info_field;
-use crate::support::{http, send_until_ok};
+use crate::support::{http, send, send_until_ok};
 
 /// Lua code that takes longer than a write may stay in the driver.
 const DELAY: &str = "for i = 1, 1500 do redis.call('exists', 'absent') end";
@@ -116,4 +120,99 @@ async fn pipeline_keeps_its_order_around_long_reads_and_writes() {
     let expected = ["$9 element-0", ":1198", ":1", "$12 element-1199", ":1199"];
     assert_eq!(client.pipeline(&commands).await, expected);
     node.stop().await;
+}
+
+/// Sends an endless script with `command`, and waits until it runs outside the driver. Only there can
+/// it allocate its string, and so reach the reads of the key `probe`.
+async fn start_endless(command: &str, client: &mut RedisClient, observer: &mut RedisClient) {
+    observer.expect(&[("SET probe 1", "+OK")]).await;
+    let before = hits(observer).await;
+    let script = "string.rep('x', 6e6) redis.pcall('set', 'unseen', 1) \
+        while true do redis.call('get', 'probe') end";
+    client.send_bytes(format!("{command} \"{script}\" 0\r\n").as_bytes()).await;
+    eventually("the script runs", async || hits(observer).await > before).await;
+}
+
+async fn assert_next_reply(client: &mut RedisClient, part: &str) {
+    let reply = client.receive().await.unwrap();
+    assert!(reply.contains(part), "{reply}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn script_kill_and_slow_log_reach_only_own_token_unless_admin() {
+    let tokens_file = tempfile::NamedTempFile::new().unwrap();
+    let tokens = token_entry("app", "roles = ['read', 'write']")
+        + &token_entry("other", "roles = ['read', 'write']")
+        + &token_entry("root", "roles = ['read', 'write', 'admin']");
+    std::fs::write(&tokens_file, tokens).unwrap();
+    let path = tokens_file.path().to_str().unwrap().to_owned();
+    let node = RedisNode::start_with(|config| config.auth.tokens_file = path).await;
+    let mut app = node.connect().await;
+    let mut client = node.connect().await;
+    let log_all = "CONFIG SET slowlog-log-slower-than 0";
+    client.expect(&[("AUTH root", "+OK"), (log_all, "+OK")]).await;
+    app.expect(&[("AUTH app", "+OK"), (log_all, "-NOPERM"), ("SLOWLOG LEN", ":0")]).await;
+    for (command, login) in [("EVAL", "AUTH root"), ("EVAL_RO", "AUTH app")] {
+        client.expect(&[("AUTH other", "+OK"), ("SCRIPT KILL", "-NOTBUSY")]).await;
+        start_endless(command, &mut app, &mut client).await;
+        client.expect(&[("SCRIPT KILL", "-NOPERM"), (login, "+OK"), ("SCRIPT KILL", "+OK")]).await;
+        assert_next_reply(&mut app, "-ERR Script killed by user").await;
+    }
+    client.expect(&[("AUTH other", "+OK"), ("EXISTS unseen", ":0")]).await;
+    assert!(!client.call("SLOWLOG GET -1").await.unwrap().contains("EVAL"));
+    client.expect(&[("SLOWLOG RESET", "+OK"), ("AUTH root", "+OK"), ("SLOWLOG LEN", ":2")]).await;
+    let newest = app.call("SLOWLOG GET 1").await.unwrap();
+    assert!(newest.starts_with("*1 *6 :") && newest.contains("*3 $7 EVAL_RO"), "{newest}");
+    app.expect(&[("SLOWLOG GET -2", "-ERR count")]).await;
+    assert!(info_field(&mut client, "used_memory_peak_perc").await.unwrap().ends_with('%'));
+    node.stop().await;
+}
+
+/// The script outlasts `replication.wait_timeout_ms`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_behind_long_script_succeed_after_its_time_limit() {
+    let mut cluster = Cluster::prepare(3, |config| {
+        config.replication.failover = Failover::Manual;
+        config.replication.wait_timeout_ms = 3000;
+    })
+    .await;
+    cluster.newer_settings =
+        json!({ "redis": { "listen": ["127.0.0.1:0"], "command_timeout_ms": 4500 } });
+    cluster.launch().await;
+    let mut scripted = lead(&cluster, 0).await;
+    let mut writer = RedisClient::of_node(&cluster, 0).await;
+    let mut long_writer = RedisClient::of_node(&cluster, 0).await;
+    start_endless("EVAL", &mut scripted, &mut writer).await;
+    writer.send_bytes(b"INCR a\r\n").await;
+    let script = format!("EVAL \"{DELAY} return redis.call('incr', 'b')\" 0\r\n");
+    long_writer.send_bytes(script.as_bytes()).await;
+    assert_eq!(cluster.put(0, "c", "1").await.status, 200);
+    assert_eq!(send(http().get(cluster.url(0, "/readyz"))).await.status, 200);
+    assert_next_reply(&mut scripted, "redis.command_timeout_ms").await;
+    assert_next_reply(&mut writer, ":1").await;
+    assert_next_reply(&mut long_writer, ":1").await;
+    writer.expect(&[("EXISTS unseen", ":0")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn switchover_cancels_long_script() {
+    let mut cluster = prepare_cluster(3, "quorum").await;
+    cluster.launch().await;
+    let mut scripted = lead(&cluster, 0).await;
+    let mut observer = RedisClient::of_node(&cluster, 0).await;
+    start_endless("EVAL", &mut scripted, &mut observer).await;
+    let mut successor = lead(&cluster, 1).await;
+    assert_next_reply(&mut scripted, "-READONLY").await;
+    successor.expect(&[("INCR unseen", ":1")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shutdown_cancels_long_script() {
+    for command in ["EVAL", "EVAL_RO"] {
+        let node = RedisNode::start().await;
+        let mut scripted = node.connect().await;
+        let mut observer = node.connect().await;
+        start_endless(command, &mut scripted, &mut observer).await;
+        tokio::join!(node.stop(), assert_next_reply(&mut scripted, "-TRYAGAIN"));
+    }
 }

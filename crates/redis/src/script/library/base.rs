@@ -1,4 +1,4 @@
-//! The functions that the prelude needs for `loadstring`, `redis.sha1hex` and error messages.
+//! The functions that the prelude needs for `loadstring`, `redis.sha1hex`, coroutines and error messages.
 
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, Table, Value};
@@ -12,8 +12,12 @@ pub(in crate::script) const SCRIPT_NAME: &str = "@user_script";
 /// The number of stack frames in which an error looks for a line of the script.
 const MAX_SEARCHED_FRAMES: usize = 32;
 
-pub(super) const FUNCTIONS: Library =
-    &[("loadstring", loadstring), ("script_line", script_line), ("sha1hex", sha1hex)];
+pub(super) const FUNCTIONS: Library = &[
+    ("check_after_resume", check_after_resume),
+    ("loadstring", loadstring),
+    ("script_line", script_line),
+    ("sha1hex", sha1hex),
+];
 
 /// Compiles source code, and rejects bytecode, which Lua cannot verify.
 ///
@@ -31,6 +35,8 @@ pub(in crate::script) fn compile(
 
 /// `loadstring(code, name, globals)` returns a function, or `nil` and a message.
 fn loadstring(call: &Invocation<'_>) -> Outcome {
+    // Compiling cannot be interrupted.
+    call.check_limits()?;
     let code = call.string(1)?;
     let code = code.as_bytes();
     if code.len() > MAX_SCRIPT_BYTES {
@@ -56,6 +62,11 @@ fn script_line(call: &Invocation<'_>) -> Outcome {
         line.flatten()
     };
     call.results((1..=MAX_SEARCHED_FRAMES).find_map(line_at))
+}
+
+fn check_after_resume(call: &Invocation<'_>) -> Outcome {
+    call.limits.check_after_resume(call.lua)?;
+    call.results(())
 }
 
 fn sha1hex(call: &Invocation<'_>) -> Outcome {

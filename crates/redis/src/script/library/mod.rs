@@ -80,6 +80,7 @@ fn create_function(
     lua.create_function(move |lua, arguments: MultiValue| {
         match native(&Invocation { lua, limits: &limits, name, arguments }) {
             Ok(mut results) => {
+                limits.adapt_hook(lua)?;
                 results.push_front(Value::Boolean(true));
                 Ok(results)
             }
@@ -115,7 +116,7 @@ impl From<mlua::Error> for Failure {
 /// converted into each other.
 struct Invocation<'a> {
     lua: &'a Lua,
-    limits: &'a Limits,
+    limits: &'a Arc<Limits>,
     name: &'static str,
     arguments: MultiValue,
 }

@@ -1,9 +1,11 @@
 //! `PUT` and `DELETE /v1/kv/{key}`, and the path that all writes share.
 
+use api::problem::Code;
 use api::replica::{AckLevel, Written};
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
+use chassis::deadline::Deadline;
 use chassis::extract::{Body, Query};
 use chassis::problem::Problem;
 use http::request::Parts;
@@ -24,6 +26,7 @@ use crate::handlers::openapi::{
 };
 use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
+use crate::replica::write_deadline::WriteDeadline;
 use crate::write::{Action, IdempotentRequest, Write, WriteReceipt};
 
 /// Put a key
@@ -171,17 +174,38 @@ pub(super) async fn execute(request: WriteCall<'_>, write: Write) -> Result<Resp
             return result;
         }
         if is_replica(call.replica) {
-            return Box::pin(forward_to_primary(call, body())).await;
+            return Box::pin(forward_write(call, body())).await;
         }
         write_local(request, &write).await
     };
     with_retries(call, attempt).await
 }
 
+/// Forwards a write to the primary. Behind a long command, the primary rejects it at its deadline without
+/// executing it. Unless the client has set that deadline, the write is then sent again.
+async fn forward_write(mut call: Call<'_>, body: Bytes) -> Result<Response> {
+    let replica = call.replica;
+    let shared = &replica.shared;
+    loop {
+        let sent_at = shared.clock.now();
+        let result = forward_to_primary(call, body.clone()).await;
+        let is_rejected = result.as_ref().is_err_and(|problem| problem.code() == Code::Overloaded);
+        // A primary that sheds load rejects immediately.
+        let has_waited =
+            shared.clock.now() - sent_at > shared.config.replication.wait_timeout() / 2;
+        if !is_rejected || !has_waited || call.parts.extensions.get::<Deadline>().is_some() {
+            return result;
+        }
+        call.deadline = replica.deadline_or_default(None);
+    }
+}
+
 async fn write_local(request: WriteCall<'_>, write: &Write) -> Result<Response> {
     let WriteCall { call: Call { replica, parts, deadline }, ack, .. } = request;
     let started = replica.shared.clock.now();
     let mut span = spans::write(replica, &parts.method, write, ack);
+    let is_extensible = parts.extensions.get::<Deadline>().is_none();
+    let deadline = WriteDeadline { at: deadline, is_extensible };
     let written = span.instrument(replica.write(write.clone(), deadline)).await;
     if let (Some(span), Ok(written)) = (span.recorded(), &written) {
         span.set("quartet.quorum.acks", written.acked_by);
