@@ -22,6 +22,10 @@ pub struct Access {
     reads_passively: bool,
     /// The allowed key prefixes, in order. No prefix starts with another.
     pub(crate) prefixes: Vec<Bytes>,
+    /// The name of the token.
+    user: Option<String>,
+    /// The token has the role `admin` without prefixes.
+    pub(crate) is_admin: bool,
 }
 
 /// A role of a token.
@@ -42,7 +46,29 @@ impl Access {
             // Every key starts with the empty prefix.
             prefixes.push(Bytes::new());
         }
-        Self { may_read, may_write, reads_passively: false, prefixes }
+        Self { may_read, may_write, reads_passively: false, prefixes, user: None, is_admin: false }
+    }
+
+    /// Names the token, and states whether it administers the commands of all tokens.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_identity(self, user: Option<&str>, is_admin: bool) -> Self {
+        Self { user: user.map(str::to_owned), is_admin, ..self }
+    }
+
+    pub(crate) fn has_same_rights(&self, other: &Self) -> bool {
+        self.may_read == other.may_read
+            && self.may_write == other.may_write
+            && self.reads_passively == other.reads_passively
+            && self.is_admin == other.is_admin
+            && self.prefixes == other.prefixes
+    }
+
+    /// Returns whether the connection may see and end a command that was sent with `sender`.
+    pub(crate) fn controls(&self, sender: &Self) -> bool {
+        self.is_admin || (self.user == sender.user && self.has_same_rights(sender))
     }
 
     /// Makes the permission to read that of the role `observe`, which allows no script.

@@ -4,15 +4,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use crate::batch::Output;
+use crate::commands::Kind;
+use crate::deadline::LongCommands;
 use crate::pubsub::PubSub;
 use crate::resources::Resources;
 use crate::script::ScriptEngine;
+use crate::slow_log::SlowLog;
 
-/// The scripts and the `SCAN` cursors of a node.
+const DEFAULT_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The scripts, the slow log and the `SCAN` cursors of a node.
 pub struct Shared {
     pub(crate) resources: Resources,
     /// `None` if scripts are turned off.
     pub(crate) scripts: Option<ScriptEngine>,
+    pub(crate) command_timeout: Duration,
+    pub(crate) long_commands: LongCommands,
+    pub(crate) slow_log: SlowLog,
 }
 
 impl Shared {
@@ -23,7 +32,45 @@ impl Shared {
         script_timeout: Option<Duration>,
     ) -> Self {
         let scripts = script_timeout.map(ScriptEngine::new);
-        Self { resources: Resources::new(Arc::new(clock), seed), scripts }
+        Self {
+            resources: Resources::new(Arc::new(clock), seed),
+            scripts,
+            command_timeout: DEFAULT_COMMAND_TIMEOUT,
+            long_commands: LongCommands::default(),
+            slow_log: SlowLog::default(),
+        }
+    }
+
+    /// Sets the time limit of a command, a transaction or a script.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_command_timeout(self, command_timeout: Duration) -> Self {
+        Self { command_timeout, ..self }
+    }
+
+    /// Makes long commands poll `is_cancelled`, with [`Kind::Read`] or [`Kind::Write`].
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_cancellation(
+        mut self,
+        is_cancelled: impl Fn(Kind) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.long_commands.cancellation = Some(Arc::new(is_cancelled));
+        self
+    }
+
+    /// Moves the slow commands of `output` to the slow log, with their client's address and name.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn log_slow_commands(&self, output: &mut Output, address: impl ToString, name: &[u8]) {
+        for command in output.slow_commands.drain(..) {
+            self.slow_log.add(command, &address.to_string(), name);
+        }
     }
 
     /// Makes commands use the subscribers and the event flags of `pubsub`.

@@ -9,6 +9,7 @@
 //! - `divergence`: digest comparison, and repair of a diverged node.
 //! - `repair`: the scrub, and repair of the log.
 //! - `migration`: moves hash slots between groups.
+//! - `eviction`: the task that keeps a cache within its size limit.
 //! - `replica`: the handle through which requests read and write.
 //! - `failover`: elections, switchover and the primary lease.
 //! - `survey`: compares the members' configurations and logs.
@@ -21,6 +22,7 @@
 //! - `update`: the read-modify-write operations that the driver runs.
 //! - `blocking_write`: the writes that wait in the driver until a key has something for them.
 //! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
+//! - `recent_reads`: the time of the last read of each key, for eviction.
 //! - `features`: negotiates new formats with the other nodes during a rolling upgrade.
 //! - `store`, `log`: the key-value state and the replication log.
 //! - `config_facade`: the released [`Config`], which [`start()`] converts into the settings.
@@ -48,6 +50,7 @@ mod data_dir;
 mod divergence;
 mod driver;
 mod encoding;
+mod eviction;
 mod failover;
 mod features;
 mod feeds;
@@ -59,6 +62,7 @@ mod log;
 mod migration;
 mod peer;
 mod pubsub;
+mod recent_reads;
 mod redis;
 mod repair;
 mod replica;
@@ -175,7 +179,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
             migration::maintenance::run(replica.clone(), job).untraced()
         });
     }
-    spawn_cleanup(&jobs, &replica);
+    spawn_cleanup(&context, &jobs, &replica);
     if !redis_addresses.is_empty() || context.config.store.eviction_limit().is_some() {
         let counting = replica::key_counts::count_keys(replica.clone(), context.stop.clone());
         spawn_until_stop(&context, "count_keys", counting);
@@ -284,6 +288,8 @@ fn assemble(
             progress: context.progress().clone(),
             promotion,
             survey,
+            recent_reads: Arc::clone(&driver.recent_reads),
+            pause_status: Arc::clone(&driver.pause_status),
             sweep_due: Arc::clone(&driver.sweep_due),
             lease,
         }),
@@ -320,7 +326,10 @@ fn spawn_supervision(
 }
 
 /// Starts the jobs that return the disk space of deleted keys.
-fn spawn_cleanup(jobs: &Jobs, replica: &ReplicaHandle) {
+fn spawn_cleanup(context: &Context<Settings>, jobs: &Jobs, replica: &ReplicaHandle) {
+    if let Some(limit_bytes) = context.config.store.eviction_limit() {
+        spawn_until_stop(context, "evict", eviction::run(replica.clone(), limit_bytes));
+    }
     jobs.spawn("sweep", |job| replica::sweep::run(replica.clone(), job));
     jobs.spawn("compaction", |job| replica::compaction::run(replica.clone(), job));
 }

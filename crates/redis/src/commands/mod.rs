@@ -51,7 +51,7 @@ pub(crate) use self::streams::read::resumed_xread;
 use crate::access::Role;
 use crate::arguments::{Arguments, Arity, Keyword};
 use crate::error::{Error, Result};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{KeyUse, Keyspace};
 use crate::reply::Reply;
 
 /// The work that a batch needs from the node.
@@ -127,6 +127,19 @@ pub(crate) struct Command {
 }
 
 impl Command {
+    /// Tools that scan or back up the keys inspect each one, which must not make it look hot.
+    fn key_use(&self) -> KeyUse {
+        match self.name {
+            "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime" | "object"
+            | "memory" | "dump" | "scan" | "swapdb" | "flushdb" | "del" | "unlink" => KeyUse::None,
+            "incr" | "incrby" | "incrbyfloat" | "decr" | "decrby" | "hincrby" | "hincrbyfloat" => {
+                KeyUse::Read
+            }
+            _ if self.effect.reads() => KeyUse::Read,
+            _ => KeyUse::Update,
+        }
+    }
+
     /// Returns whether a key that the command looks up and does not find has the event `keymiss`.
     fn reports_misses(&self) -> bool {
         match self.name {
@@ -197,7 +210,7 @@ pub(crate) fn find(name: &Keyword) -> Option<&'static Command> {
 pub(crate) struct Call {
     pub(crate) command: &'static Command,
     /// The name of the command, followed by its arguments.
-    request: Vec<Bytes>,
+    pub(crate) request: Vec<Bytes>,
 }
 
 impl Call {
@@ -250,9 +263,11 @@ impl Call {
             }
         }
         keyspace.counts_lookups = command.effect == Effect::Read;
+        keyspace.key_use = command.key_use();
         keyspace.report_misses(keyspace.selects_misses() && command.reports_misses());
         let reply = (command.run)(keyspace, self.arguments());
         keyspace.counts_lookups = false;
+        keyspace.key_use = KeyUse::None;
         keyspace.report_misses(false);
         keyspace.outbox.check_size()?;
         reply

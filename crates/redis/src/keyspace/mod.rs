@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
 
 use bytes::Bytes;
 use replication::command::{Change, Record, Space};
@@ -24,6 +23,7 @@ pub(crate) use self::no_store::NoStore;
 pub use self::store::Store;
 use crate::access::Context;
 use crate::database::{OTHER_DATABASES, database_prefix};
+use crate::deadline::Deadline;
 use crate::error::{Error, Result, excerpt};
 use crate::pubsub::EventFlags;
 use crate::resources::Resources;
@@ -39,6 +39,15 @@ pub(crate) fn record_bytes(record: Option<&Record>) -> usize {
     record.value.len() + record.content_type.as_ref().map_or(0, String::len)
 }
 
+/// The way in which a command uses the keys that it looks up, for eviction.
+#[derive(Clone, Copy)]
+pub(crate) enum KeyUse {
+    /// It inspects or removes them, which is no use.
+    None,
+    Read,
+    Update,
+}
+
 /// The keys that a batch reads and writes. Methods take a key by its name, as the client sends it.
 /// The stored key also has a prefix for the key space and the database.
 pub(crate) struct Keyspace<'a> {
@@ -51,13 +60,14 @@ pub(crate) struct Keyspace<'a> {
     /// The result of the first `TIME` in the current command, transaction or script.
     reported_time_us: Option<u64>,
     /// The end of the time of the current command or transaction.
-    pub(crate) deadline: Option<Instant>,
+    pub(crate) deadline: Option<Deadline>,
     /// The keys and the timeout of the latest blocking command.
     pub(crate) wait: Option<Box<Wait>>,
     /// A command has changed a key for which a blocking command waits.
     pub(crate) wakes_waiters: bool,
     /// The running command is read-only, so each key that it reads is a hit or a miss.
     pub(crate) counts_lookups: bool,
+    pub(crate) key_use: KeyUse,
     pub(crate) read_budget: ReadBudget,
     pub(crate) outbox: Outbox,
     event_flags: EventFlags,
@@ -100,6 +110,7 @@ impl<'a> Keyspace<'a> {
             reported_time_us: None,
             deadline: None,
             counts_lookups: false,
+            key_use: KeyUse::None,
             wait: None,
             wakes_waiters: false,
             read_budget: ReadBudget::Unlimited,
@@ -157,11 +168,9 @@ impl<'a> Keyspace<'a> {
     }
 
     pub(crate) fn check_time(&self) -> Result<()> {
-        match self.deadline {
-            Some(deadline) if self.resources.now() > deadline => {
-                Err(Error::fatal("ERR the command exceeded its time limit; nothing was changed"))
-            }
-            _ => Ok(()),
+        match &self.deadline {
+            Some(deadline) => deadline.check(self.resources.now()),
+            None => Ok(()),
         }
     }
 
@@ -180,6 +189,11 @@ impl<'a> Keyspace<'a> {
         let Some(key) = self.locate(name)? else { return Ok(None) };
         // The record may have expired since the start of the batch.
         let record = self.newest_record(&key)?.filter(|record| record.is_live(self.now_ms));
+        match self.key_use {
+            KeyUse::Read => self.store.record_read(&key),
+            KeyUse::Update if record.is_some() => self.store.record_update(&key),
+            KeyUse::Update | KeyUse::None => (),
+        }
         if self.counts_lookups {
             self.resources.lookups.count(record.is_some());
         }

@@ -55,6 +55,7 @@ use crate::log::pins::{LogPin, LogPins};
 use crate::log::tail_cache::TailCache;
 use crate::log::{self, GROUP, Log};
 use crate::pubsub::Bus;
+use crate::recent_reads::RecentReads;
 use crate::store::apply::{
     ApplyActivity, ApplyResult, ApplyTask, ApplyThread, BATCH_MAX, DigestHistory, limit_changes,
 };
@@ -69,11 +70,12 @@ use crate::write::AckOutcome;
 
 use self::core::Core;
 use self::disk_space::Reclamation;
+pub(crate) use self::eviction::EvictionRequest;
 pub(crate) use self::input::{Connection, Input, JoinContext, Proposal, StreamSession};
 use self::maintenance::Maintenance;
 pub(crate) use self::open::{DriverHandle, open};
 use self::pause::Pause;
-pub(crate) use self::pause::{PauseRequest, PausedWrites};
+pub(crate) use self::pause::{PauseRequest, PauseStatus, PausedWrites};
 use self::primary::PrimaryState;
 use self::replica::ReplicaState;
 pub(crate) use self::roles::{RoleChange, Switchover};
@@ -123,6 +125,7 @@ pub(crate) struct Driver {
     inbox: mpsc::Receiver<Input>,
     writes: mpsc::Receiver<Proposal>,
     pause: Pause,
+    pub(crate) pause_status: Arc<mutex::Mutex<PauseStatus>>,
     tail: Tail,
     turn: turn::Turn,
     put_counters: appended::PutCounters,
@@ -158,9 +161,7 @@ pub(crate) struct Driver {
     /// The compaction points for the next process.
     pub(crate) stored_growth: watch::Sender<Vec<StoredPoint>>,
     reclamation: Reclamation,
-    eviction: eviction::EvictionRound,
-    /// The last entry of the latest round of evictions.
-    evicted_through: Index,
+    pub(crate) recent_reads: Arc<RecentReads>,
     /// Wakes the sweep.
     pub(crate) sweep_due: Arc<Notify>,
     key_statistics: KeyStatistics,
@@ -523,7 +524,6 @@ impl Driver {
                 self.maintenance.is_persisting = false;
             }
             ApplyResult::Expired(keys) => self.expire(keys),
-            ApplyResult::Evictable(candidates) => self.evict(candidates),
             ApplyResult::Reclaimed => self.reclamation.finished(),
             ApplyResult::Corrupt { target, error } => {
                 tracing::error!(error = chain(&error), "part of the stored state is unreadable");
@@ -540,10 +540,10 @@ impl Driver {
         self.applied = self.applied.max(through);
         self.tail.applied(through);
         self.continue_expiry();
-        self.continue_eviction();
     }
 
     fn publish(&mut self) {
+        self.recent_reads.advance(self.core.head().index());
         self.put_counters.enter(self.core.epoch());
         self.as_replica.lag.visible(self.core.durable());
         if *self.epochs != *self.core.epochs() {

@@ -26,6 +26,7 @@ use crate::log::pins::LogPins;
 use crate::log::tail_cache::TailCache;
 use crate::log::{Log, READ_BYTES, nonce};
 use crate::pubsub::Bus;
+use crate::recent_reads::RecentReads;
 use crate::store::apply::{ApplyThread, DigestHistory};
 use crate::store::disk_space::DiskSpace;
 use crate::store::elements;
@@ -135,8 +136,8 @@ pub(crate) fn open(
         stored_growth: watch::Sender::default(),
         reclamation: Default::default(),
         pause: Default::default(),
-        eviction: Default::default(),
-        evicted_through: Index::ZERO,
+        pause_status: Arc::default(),
+        recent_reads: Arc::new(RecentReads::new(&config.store)),
         sweep_due: Arc::default(),
         key_statistics: Default::default(),
         element_marker: dir.marker.clone(),

@@ -24,6 +24,7 @@ use crate::config::Role;
 use crate::encoding::level;
 use crate::log::annotation::Deletion;
 use crate::replica::read::{Freshness, ReadError};
+use crate::replica::write_deadline::WriteDeadline;
 use crate::store::engine::EngineError;
 use crate::view::View;
 use crate::write::{Action, DeletionStep, Effects, Placement, Procedure, State, Write, WriteError};
@@ -256,7 +257,7 @@ impl Server {
         batch: &Arc<Batch>,
         from: usize,
         promise: &ReadPromise,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Result<Output, Error> {
         if batch.kind() == Kind::Local {
             return self.publish(batch.run_without_store(from, &self.shared), deadline).await;
@@ -268,7 +269,11 @@ impl Server {
             _ => batch.has_read_only_script_at(from, &self.shared),
         };
         let mut output = match batch.kind() {
-            _ if is_script_on_view => Box::pin(self.run_on_own_thread(batch, from, level)).await,
+            _ if is_script_on_view => {
+                let output = Box::pin(self.run_on_own_thread(batch, from, level)).await;
+                deadline = self.replica.deadline_or_default(None);
+                output
+            }
             Kind::Write if is_primary => self.run_in_driver(batch, from, deadline).await,
             Kind::Flush if is_primary => Box::pin(self.flush(batch, level)).await,
             Kind::Write | Kind::Flush | Kind::Blocking if level != ReadLevel::Replica => {
@@ -291,6 +296,8 @@ impl Server {
         }?;
         if output.needs_own_thread && output.count == 0 {
             output = Box::pin(self.run_on_own_thread(batch, from, level)).await?;
+            // The run may have outlasted `deadline`.
+            deadline = self.replica.deadline_or_default(None);
         }
         self.publish(output, deadline).await
     }
@@ -324,6 +331,7 @@ impl Server {
             is_writable: false,
             has_own_thread: false,
             features: &self.replica.shared.features,
+            recent_reads: &self.replica.shared.recent_reads,
             time,
             now_ms,
             skew: time.skew(),
@@ -338,12 +346,20 @@ impl Server {
     }
 
     /// Logs `action`. It retries while the node rejects writes for a reason that passes soon.
-    async fn write(&self, action: Action, deadline: Instant) -> Result<(), WriteError> {
+    async fn write(&self, action: Action, mut deadline: Instant) -> Result<(), WriteError> {
         let write =
             Write { compares: Vec::new(), action, request: None, ack: self.ack(), slot: None };
         let shared = &self.replica.shared;
         loop {
-            match self.replica.write(write.clone(), deadline).await {
+            let extensible = WriteDeadline { at: deadline, is_extensible: true };
+            let result = self.replica.write(write.clone(), extensible).await;
+            // The driver's queue can fill up behind a long write.
+            if matches!(result, Err(WriteError::Overloaded))
+                && let Some(later) = self.replica.deadline_after_pause()
+            {
+                deadline = deadline.max(later);
+            }
+            match result {
                 Err(error)
                     if error.is_transient() && shared.clock.now() + 2 * RETRY_DELAY < deadline =>
                 {
@@ -419,7 +435,11 @@ impl Server {
         level: ReadLevel,
     ) -> Result<Output, Error> {
         // The permit comes first, because keys could seem to have expired in a view that has waited.
-        let permit = self.replica.shared.read_limits.script().await;
+        let permit = if batch.has_script_at(from) {
+            self.replica.shared.read_limits.script().await
+        } else {
+            self.replica.shared.read_limits.long_read().await
+        };
         let view = self.fresh_view(level, self.replica.deadline_or_default(None)).await?;
         let server = Arc::clone(self);
         let batch = Arc::clone(batch);

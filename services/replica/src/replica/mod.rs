@@ -18,6 +18,7 @@ mod slots;
 pub(crate) mod stalls;
 pub(crate) mod status;
 pub(crate) mod sweep;
+pub(crate) mod write_deadline;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,7 +33,7 @@ use replication::{AckLevel, Index, Position};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::config::Settings;
-use crate::driver::{Input, Proposal};
+use crate::driver::{Input, PauseStatus, Proposal};
 use crate::failover::lease::Lease;
 use crate::failover::promotion::Promotion;
 use crate::features::FeatureGate;
@@ -46,9 +47,11 @@ use crate::log::lag_history::LagHistory;
 use crate::log::pins::LogPins;
 use crate::log::tail_cache::TailCache;
 use crate::pubsub::Bus;
+use crate::recent_reads::RecentReads;
 use crate::replica::follower_spans::FollowerSpans;
 use crate::replica::metrics::Metrics;
 use crate::replica::read_limits::ReadLimits;
+use crate::replica::write_deadline::WriteDeadline;
 use crate::store::apply::DigestHistory;
 use crate::store::disk_space::DiskSpace;
 use crate::survey::Survey;
@@ -79,6 +82,7 @@ pub(crate) struct Shared {
     pub(crate) log: Log,
     pub(crate) tail_cache: TailCache,
     pub(crate) read_limits: ReadLimits,
+    pub(crate) recent_reads: Arc<RecentReads>,
     pub(crate) digests: DigestHistory,
     pub(crate) lag_history: LagHistory,
     /// The snapshots and slots that this node is receiving.
@@ -96,6 +100,7 @@ pub(crate) struct Shared {
     pub(crate) progress: Progress,
     pub(crate) promotion: Promotion,
     pub(crate) survey: Survey,
+    pub(crate) pause_status: Arc<mutex::Mutex<PauseStatus>>,
     /// The driver notifies it while the primary has unused element records.
     pub(crate) sweep_due: Arc<Notify>,
     /// Present with `failover = "lease"`.
@@ -140,8 +145,9 @@ impl ReplicaHandle {
     pub(crate) async fn write(
         &self,
         write: Write,
-        deadline: Instant,
+        deadline: impl Into<WriteDeadline>,
     ) -> Result<WriteReceipt, WriteError> {
+        let deadline: WriteDeadline = deadline.into();
         let ack = write.ack;
         let (responder, pending) = WriteResponder::new();
         self.submit(Proposal::Write(write, responder))?;
@@ -167,6 +173,7 @@ impl ReplicaHandle {
         ack: AckLevel,
         deadline: Instant,
     ) -> Result<WriteReceipt, WriteError> {
+        let deadline = WriteDeadline::from(deadline);
         if self.traces_followers() {
             return Box::pin(self.traced_outcome(pending, ack, deadline)).await;
         }
@@ -183,7 +190,7 @@ impl ReplicaHandle {
         &self,
         pending: PendingWrite,
         ack: AckLevel,
-        deadline: Instant,
+        deadline: WriteDeadline,
     ) -> Result<WriteReceipt, WriteError> {
         let accepted = Arc::clone(&pending.accepted);
         let mut followers = FollowerSpans::new(self, ack, &accepted);
@@ -198,15 +205,20 @@ impl ReplicaHandle {
     /// Waits until a submitted write reaches its ack level.
     async fn outcome(
         &self,
-        pending: PendingWrite,
+        mut pending: PendingWrite,
         ack: AckLevel,
-        deadline: Instant,
+        mut deadline: WriteDeadline,
     ) -> Result<WriteReceipt, WriteError> {
-        let acked = timeout_at(deadline.into(), pending.acked).await.and_then(Result::ok);
+        let acked = timeout_at(deadline.at.into(), &mut pending.acked).await;
+        let acked = match acked {
+            Some(acked) => acked.ok(),
+            None => Box::pin(self.outlast_pause(&mut pending, &mut deadline)).await,
+        };
         let acked = acked.transpose()?;
         let Some(accepted) = pending.accepted.get() else {
             return Err(WriteError::Indeterminate { position: None, applied: false, acked: 0 });
         };
+        let deadline = deadline.at;
         let position = accepted.position;
         let acked_by = match acked {
             Some(AckOutcome::By(count))
