@@ -11,7 +11,7 @@ from statistics import median
 import redis
 from qa.servers import request, wait_until
 
-from . import bullmq_partition, partition, rates
+from . import bullmq_partition, hot_data, partition, rates
 from .cluster import LOOPBACK, Cluster, accepts_writes
 
 
@@ -54,6 +54,7 @@ def lost_writes() -> None:
 
 def main() -> None:
     parts: dict[str, Callable[[], None]] = {
+        "hot": lambda: hot_data.report(arguments.runs, arguments.scale),
         "rates": lambda: rates.report(arguments.runs, arguments.elements),
         "failover": lambda: failover(arguments.runs),
         "memory": lambda: memory(arguments.keys),
@@ -64,12 +65,15 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=3, help="runs per measurement (default: 3)")
     parser.add_argument("--keys", type=int, default=10**7, help="keys for the memory figure (default: 10000000)")
     parser.add_argument("--elements", type=int, default=10**6, help="size of a large collection (default: 1000000)")
+    parser.add_argument("--scale", type=float, default=1, help="multiply the sizes of the part `hot` (default: 1)")
     parser.add_argument("--only", choices=parts, help="run one part")
     arguments: argparse.Namespace = parser.parse_args()
     if min(arguments.runs, arguments.keys) < 1:
         parser.error("--runs and --keys must be at least 1")
     if arguments.elements <= rates.SMALL_ELEMENTS:
         parser.error(f"--elements must be above {rates.SMALL_ELEMENTS}")
+    if not 0.01 <= arguments.scale <= 100:
+        parser.error("--scale must be between 0.01 and 100")
     for name in [arguments.only] if arguments.only else parts:
         parts[name]()
         print(flush=True)

@@ -7,7 +7,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -28,6 +28,7 @@ SUBSCRIBERS = 10
 IDLE_SHARE = 0.15
 IDLE_INTERVAL_SECONDS = 0.15
 TIMEOUT_SECONDS = 600
+RATES_HEADER = "| Workload | Quartet: rate, CPU time | Redis | Ratio of the rates |\n| --- | --- | --- | --- |"
 
 
 @dataclass(frozen=True)
@@ -40,6 +41,8 @@ class Workload:
     # `redis-benchmark` replaces each `__rand_int__` with a number below this, in 12 digits.
     numbers: int = KEYS
     subscribers: int = 0
+    connections: int = CONNECTIONS
+    pipeline: int = 1
 
 
 @dataclass(frozen=True)
@@ -126,6 +129,11 @@ class Server:
         user_and_system_ticks = fields[11:15]
         return sum(map(int, user_and_system_ticks)) / os.sysconf("SC_CLK_TCK")
 
+    def written_bytes(self) -> int:
+        """Returns the bytes sent to the disk, also by the child processes that have ended."""
+        counters = dict(line.split(": ") for line in Path(f"/proc/{self.pid}/io").read_text().splitlines())
+        return int(counters["write_bytes"])
+
     def has_children(self) -> bool:
         return bool(Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text())
 
@@ -153,9 +161,9 @@ class Server:
 
     def send(self, workload: Workload, command: str) -> float:
         """Sends one command's share of a workload, and returns the seconds that it took."""
-        connections = CONNECTIONS // len(workload.commands)
+        connections = workload.connections // len(workload.commands)
         requests = workload.requests // len(workload.commands)
-        options = f"-p {self.port} -c {connections} -n {requests} -r {workload.numbers} --csv"
+        options = f"-p {self.port} -c {connections} -n {requests} -r {workload.numbers} -P {workload.pipeline} --csv"
         # The program fails at the first error reply.
         report = self.cluster.run("redis-benchmark", *options.split(), *command.split())
         return requests / float(report.splitlines()[-1].split('","')[1])
@@ -226,11 +234,15 @@ def element_workloads(size: int) -> list[Workload]:
     ]
 
 
+def print_rates(name: str, ours: Sample, theirs: Sample) -> None:
+    cells = [f"{sample.rate:,.0f}/s, {sample.cpu_microseconds:.1f} µs" for sample in (ours, theirs)]
+    print(f"| {name} | {' | '.join(cells)} | {ours.rate / theirs.rate:.2f}× |", flush=True)
+
+
 def compare_rates(runs: int, servers: list[Server], workloads: list[Workload]) -> None:
     for workload in workloads:
         ours, theirs = medians(runs, [(server, workload) for server in servers])
-        cells = [f"{sample.rate:,.0f}/s, {sample.cpu_microseconds:.0f} µs" for sample in (ours, theirs)]
-        print(f"| {workload.name} | {' | '.join(cells)} | {ours.rate / theirs.rate:.2f}× |", flush=True)
+        print_rates(workload.name, ours, theirs)
 
 
 def compare_sizes(runs: int, server: Server, size: int) -> Iterator[str]:
@@ -241,16 +253,22 @@ def compare_sizes(runs: int, server: Server, size: int) -> Iterator[str]:
         yield f"| {workloads[0].name} | {small:.0f} µs | {large:.0f} µs | {large / small:.1f}× |"
 
 
-def report(runs: int, size: int) -> None:
-    """Prints both tables. `size` is the number of elements of the large collections."""
+@contextmanager
+def started_servers() -> Iterator[list[Server]]:
+    """Runs one replica node and Redis, and yields them in that order."""
     with closing(Cluster([LOOPBACK])) as cluster:
         cluster.start()
         cluster.client()
         cluster.start_redis(REDIS_PORT, partition.SYNCED)
         quartet = Server(cluster, cluster.addresses[0][1], cluster.processes[cluster.nodes[0].name].pid)
-        servers = [quartet, Server(cluster, REDIS_PORT, cluster.processes[f"redis-{REDIS_PORT}"].pid)]
+        yield [quartet, Server(cluster, REDIS_PORT, cluster.processes[f"redis-{REDIS_PORT}"].pid)]
 
-        print("| Workload | Quartet: rate, CPU time | Redis | Ratio of the rates |\n| --- | --- | --- | --- |")
+
+def report(runs: int, size: int) -> None:
+    """Prints both tables. `size` is the number of elements of the large collections."""
+    with started_servers() as servers:
+        quartet = servers[0]
+        print(RATES_HEADER)
         for server in servers:
             server.load(key_commands(KEYS))
         compare_rates(runs, servers, key_workloads())

@@ -70,6 +70,6 @@ benchmark() {
     [[ "$*" == *--only* && "$*" != *bullmq* ]] || needed=bullmq
     "$root/scripts/test-suite" redis --only "$needed" --install >&2
     find_redis_server || die "cannot install Redis"
-    [[ " $* " == *" --help "* ]] || build_suite
+    [[ " $* " == *" --help "* ]] || build
     REDIS_TOOLS="$tools" isolated "$tools/python/bin/python3" -m clients.redis_checks.benchmark "$@"
 }

@@ -9,11 +9,18 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from qa import namespaces
-from qa.growth import broker, coordinator, copies, disk, replica
+from qa.growth import ageing, broker, coordinator, copies, disk, replica
 from qa.growth.report import HEADER, Comparison, compare
 from qa.growth.run import Dimension, measure
 
-DIMENSIONS = [*broker.DIMENSIONS, *coordinator.DIMENSIONS, *replica.DIMENSIONS, *copies.DIMENSIONS, *disk.DIMENSIONS]
+DIMENSIONS = [
+    *broker.DIMENSIONS,
+    *coordinator.DIMENSIONS,
+    *replica.DIMENSIONS,
+    *ageing.DIMENSIONS,
+    *copies.DIMENSIONS,
+    *disk.DIMENSIONS,
+]
 
 
 def parse_arguments() -> argparse.Namespace:

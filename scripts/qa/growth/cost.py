@@ -14,6 +14,7 @@ MAX_GROWTH = 2.0
 
 class Resource(Enum):
     CPU = "CPU time"
+    RELATIVE_CPU = "CPU time against new data"
     ELAPSED = "elapsed time"
     WRITTEN = "bytes written"
     READ = "bytes read"
@@ -56,6 +57,8 @@ class Cost:
         return self.total < RESOLUTION[self.resource]
 
     def __str__(self) -> str:
+        if self.resource is Resource.RELATIVE_CPU:
+            return f"{self.per_operation:.2f}×"
         if self.resource.is_time:
             return format_seconds(self.per_operation)
         return format_bytes(self.per_operation)

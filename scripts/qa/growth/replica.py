@@ -3,38 +3,16 @@
 from __future__ import annotations
 
 import os
-import socket
 import time
 
 from qa.growth.client import concurrently
 from qa.growth.cost import MIB
-from qa.growth.run import PORTS, Dimension, Fault, Run, wait_until_idle
+from qa.growth.redis_node import RedisNode
+from qa.growth.run import Dimension, Fault, Run, wait_until_idle
 from qa.growth.server import Server
 from qa.growth.streams import open_stream, read_until
-from qa.servers import TIMEOUT_SECONDS
 
-PIPELINED_COMMANDS = 1000
 ASSUMED_SETS_PER_SECOND = 10_000
-
-
-def redis_command(*arguments: str) -> bytes:
-    encoded = "".join(f"${len(argument)}\r\n{argument}\r\n" for argument in arguments)
-    return f"*{len(arguments)}\r\n{encoded}".encode()
-
-
-def set_expiring_keys(run: Run, redis_port: int, expiry_times_ms: list[int]) -> None:
-    """Uses the Redis listener, because the REST API has no absolute expiry time."""
-    with socket.create_connection(("127.0.0.1", redis_port), TIMEOUT_SECONDS) as connection:
-        connection.sendall(redis_command("AUTH", run.token))
-        read_until(connection, b"+OK")
-        commands = [
-            redis_command("SET", f"key:{number}", "value", "PXAT", str(expiry_ms))
-            for number, expiry_ms in enumerate(expiry_times_ms)
-        ]
-        for first in range(0, len(commands), PIPELINED_COMMANDS):
-            pipeline = commands[first : first + PIPELINED_COMMANDS]
-            connection.sendall(b"".join(pipeline))
-            read_until(connection, b"+OK", len(pipeline))
 
 
 def wait_until_log_is_unchanged(replica: Server) -> None:
@@ -46,14 +24,13 @@ def wait_until_log_is_unchanged(replica: Server) -> None:
 
 def expiring_keys(run: Run, spread_ms: int = 1) -> None:
     """The keys expire within `spread_ms` milliseconds."""
-    port = next(PORTS)
-    redis_port = port + 2
-    replica = run.launch("replica", "n1", port, [f'redis.listen = ["127.0.0.1:{redis_port}"]'])
-    replica.wait_until_ready()
+    node = RedisNode(run, "n1")
+    replica = node.server
     expiry = time.time() + 5 + run.size / ASSUMED_SETS_PER_SECOND
     expiry_times_ms = [int(expiry * 1000) + number % spread_ms for number in range(run.size)]
     with run.measure("set a key", run.size, [replica]):
-        set_expiring_keys(run, redis_port, expiry_times_ms)
+        # The REST API has no absolute expiry time.
+        node.execute(f"SET key:{number} value PXAT {at_ms}" for number, at_ms in enumerate(expiry_times_ms))
     if time.time() > expiry:
         raise Fault(f"the replica stored fewer than {ASSUMED_SETS_PER_SECOND:,} keys per second")
     time.sleep(expiry - time.time())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from qa.growth.cost import MAX_GROWTH, growth
+from qa.growth.cost import MAX_GROWTH, Resource, growth
 from qa.growth.run import Dimension, Outcome
 
 HEADER = "| Dimension | Operation | Resource | Usual size | Ten times | Growth |\n| --- | --- | --- | --- | --- | --- |"
@@ -24,9 +24,13 @@ def compare(dimension: Dimension, usual: Outcome, large: Outcome) -> Comparison:
             failures.append(f"{dimension.name}, {outcome.size:,} {dimension.unit}: {outcome.fault}")
     # After a fault, one outcome lacks its last costs.
     for usual_cost, large_cost in zip(usual.costs, large.costs, strict=not failures):
-        factor = growth(usual_cost, large_cost)
         operation = usual_cost.operation
         resource = usual_cost.resource.value
+        if usual_cost.resource is Resource.RELATIVE_CPU:
+            # The cost is a ratio already, which its workload checks.
+            rows.append(f"| | {operation} | {resource} | {usual_cost} | {large_cost} | |")
+            continue
+        factor = growth(usual_cost, large_cost)
         has_failed = factor > MAX_GROWTH
         shown_factor = "too small to compare" if usual_cost.is_noise and not has_failed else f"{factor:.2f}"
         rows.append(f"| | {operation} | {resource} | {usual_cost} | {large_cost} | {shown_factor} |")

@@ -86,9 +86,9 @@ class Server:
             raise RuntimeError(f"{self.node.name} exited during the measurement")
         return int(found[1])
 
-    def disk_bytes(self) -> int:
+    def disk_bytes(self, subdirectory: str = "") -> int:
         total = 0
-        for path in (self.directory / self.node.name).rglob("*"):
+        for path in (self.directory / self.node.name / subdirectory).rglob("*"):
             # The node can delete a file after it has been listed.
             with suppress(FileNotFoundError):
                 total += path.stat().st_blocks * BLOCK_BYTES
