@@ -125,7 +125,7 @@ impl Driver {
         } else if let Some((_, record)) = self.tail.newest(key) {
             record.cloned()
         } else {
-            self.engine.get_for_update(key)?
+            self.engine.get(key)?
         };
         Ok(record.filter(|record| record.is_live(now_ms)))
     }

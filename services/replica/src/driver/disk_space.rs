@@ -34,7 +34,7 @@ impl Driver {
         let is_due = !reclamation.is_running && reclamation.idle_ticks >= PAUSE_TICKS;
         if self.disk.is_tight() {
             // The log can be compacted only as far as the engine is durable.
-            self.checkpoint(is_due || self.disk.is_low());
+            self.checkpoint(is_due && self.disk.is_low());
             self.compact()?;
         }
         if is_due {

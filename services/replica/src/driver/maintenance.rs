@@ -25,8 +25,12 @@ pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const EXPIRED_MAX: usize = api::replica::MAX_BATCH_OPERATIONS;
 /// Entries after which the primary logs a digest.
 const DIGEST_ENTRIES: u64 = 1000;
-/// Bytes of log between engine checkpoints. This limits the replay after a power loss.
+/// Bytes of log between engine checkpoints. This limits the replay after a crash.
 const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
+/// Every fourth checkpoint makes the engine rewrite a level, however little has changed. So each such
+/// amount of live data adds ten seconds between the timed checkpoints.
+const LIVE_BYTES_PER_PERIOD: u64 = 32 * 1024 * 1024;
+const CHECKPOINT_PERIODS_MAX: u64 = 30;
 
 /// Intervals in ticks.
 const EVERY_SECOND: u64 = 10;
@@ -48,6 +52,7 @@ pub(super) struct Maintenance {
     hinted: Index,
     pub(super) growth: LogGrowth,
     checkpoint_bytes: u64,
+    checkpoint_tick: u64,
     disk_latency: DiskLatency,
     lag_history: LagHistory,
     replaced: Vec<(String, Arc<dyn Engine>)>,
@@ -73,6 +78,7 @@ impl Maintenance {
             digest_at: head,
             hinted: Index::ZERO,
             checkpoint_bytes: growth.bytes,
+            checkpoint_tick: 0,
             growth,
             disk_latency: DiskLatency::default(),
             lag_history,
@@ -113,6 +119,7 @@ impl Driver {
         self.observe_disk_latency();
         self.manage_disk_space()?;
         self.check_size();
+        self.recent_reads.tick();
         self.wake_sweep();
         self.expire_fences();
         self.expire_conflict();
@@ -134,7 +141,7 @@ impl Driver {
             self.maintenance.drop_replaced(&self.generations);
         }
         self.log_digest(self.maintenance.ticks.is_multiple_of(EVERY_TEN_SECONDS));
-        self.checkpoint(self.maintenance.ticks.is_multiple_of(EVERY_TEN_SECONDS));
+        self.checkpoint(self.is_checkpoint_due());
         Ok(())
     }
 
@@ -246,6 +253,17 @@ impl Driver {
         primary.is_some_and(|primary| primary.is_open() && primary.fenced_by().is_none())
     }
 
+    /// The first checkpoint is due immediately, because it stores the identity of the history.
+    fn is_checkpoint_due(&self) -> bool {
+        let Maintenance { ticks, checkpoint_tick, persisted, .. } = self.maintenance;
+        let periods = (ticks - checkpoint_tick) / EVERY_TEN_SECONDS;
+        let is_worthwhile =
+            || self.disk.is_tight() || periods > self.engine.live_bytes() / LIVE_BYTES_PER_PERIOD;
+        persisted == Index::ZERO
+            || periods >= CHECKPOINT_PERIODS_MAX
+            || (periods > 0 && is_worthwhile())
+    }
+
     pub(super) fn checkpoint(&mut self, due: bool) {
         let bytes = if self.disk.is_tight() { CHECKPOINT_BYTES / 8 } else { CHECKPOINT_BYTES };
         let since = self.maintenance.growth.bytes - self.maintenance.checkpoint_bytes;
@@ -256,6 +274,7 @@ impl Driver {
             && self.apply.try_send(ApplyTask::Persist).is_ok()
         {
             self.maintenance.is_persisting = true;
+            self.maintenance.checkpoint_tick = self.maintenance.ticks;
             self.maintenance.checkpoint_bytes = self.maintenance.growth.bytes;
         }
     }

@@ -66,7 +66,7 @@ pub(crate) fn open(
         last: recovered.head.index(),
         history: history.filter(|_| recovered.commit != Index::ZERO),
         last_role: last_role(&state.hard_state),
-        owned_slots: owned_slots(&engine),
+        owned_slots: owned_slots(&engine, &tail, recovered.commit),
         has_elements: has_elements(&engine, &tail),
     };
     let has_lost_writes = log.wal().lost_writes().is_some();

@@ -67,8 +67,14 @@ pub(crate) fn claim_key() -> Bytes {
 }
 
 /// Returns the number of slots that the group owns according to `engine`, if it has a slot table.
-pub(crate) fn owned_slots(engine: &dyn Engine) -> Option<u32> {
-    let record = engine.get(&table_key()).ok()??;
+pub(crate) fn owned_slots(engine: &dyn Engine, tail: &Tail, commit: Index) -> Option<u32> {
+    let key = table_key();
+    let unapplied = tail.between(Index::ZERO, commit, usize::MAX);
+    let mut mutations = unapplied.iter().flat_map(|entry| &entry.mutations);
+    let record = match mutations.rfind(|(changed, _)| *changed == key) {
+        Some((_, record)) => record.clone()?,
+        None => engine.get(&key).ok()??,
+    };
     Table::decode(&record.value).ok().map(|table| table.mine().len())
 }
 

@@ -201,8 +201,8 @@ mod tests {
         };
         let records = std::iter::once((0..2000).map(record).collect());
         Store::open(&generation, "g").unwrap().fill(records).unwrap();
-        let table = fs::read_dir(generation.join("keyspaces/1/tables")).unwrap().next();
-        let table = table.unwrap().unwrap().path();
+        let tables = fs::read_dir(generation.join("keyspaces/1/tables")).unwrap().flatten();
+        let table = tables.max_by_key(|table| table.metadata().unwrap().len()).unwrap().path();
         let mut bytes = fs::read(&table).unwrap();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;

@@ -15,7 +15,7 @@ use replication::{Head, Index, Position};
 use tokio::sync::mpsc;
 
 use super::disk_space::DiskSpace;
-use super::engine::{DecodedEntry, Engine, EngineError, EvictionCandidate};
+use super::engine::{DecodedEntry, Engine, EngineError};
 use super::verify::matches_digest;
 
 /// Capacity of the task and result queues.
@@ -46,8 +46,6 @@ pub(crate) enum ApplyTask {
     Reclaim,
     /// Finds expired keys.
     Expired { now_ms: u64, limit: usize },
-    /// Selects the keys to evict, if the keys exceed `max_bytes`.
-    Evictable { max_bytes: u64, limit: usize },
     /// Switches to the engine of an installed snapshot.
     Switch(Arc<dyn Engine>),
     /// Switches to a rebuilt engine and replays the log up to the applied index.
@@ -64,8 +62,6 @@ pub(crate) enum ApplyResult {
     Rebuilt { through: Index },
     /// The expired keys and their versions.
     Expired(Vec<(Bytes, Position)>),
-    /// The keys to evict.
-    Evictable(Vec<EvictionCandidate>),
     /// A reclamation has finished.
     Reclaimed,
     /// Part of the engine's state is unreadable. Its tasks are skipped until it is replaced.
@@ -145,7 +141,7 @@ impl ApplyThread {
         let (results, result) = mpsc::channel(QUEUE_MAX);
         digests.reset(&*engine);
         let through = engine.applied().head.index();
-        let worker = ApplyWorker {
+        let mut worker = ApplyWorker {
             engine,
             digests,
             results,
@@ -157,7 +153,10 @@ impl ApplyThread {
         };
         let activity = ApplyActivity::default();
         let reported = activity.clone();
-        let run = move || worker.run(&inbox, &reported);
+        let run = move || {
+            worker.run(&inbox, &reported);
+            worker.finish();
+        };
         let thread = runtime::spawn_thread("apply", run)?;
         Ok((Self { activity, tasks: Some(tasks), thread: Some(thread) }, result))
     }
@@ -189,7 +188,7 @@ struct ApplyWorker {
 }
 
 impl ApplyWorker {
-    fn run(mut self, inbox: &Receiver<ApplyTask>, activity: &ApplyActivity) {
+    fn run(&mut self, inbox: &Receiver<ApplyTask>, activity: &ApplyActivity) {
         for (task, number) in inbox.iter().zip(1..) {
             if let ApplyTask::Switch(engine) | ApplyTask::Rebuilt(engine) = &task {
                 self.digests.reset(&**engine);
@@ -213,6 +212,18 @@ impl ApplyWorker {
         }
     }
 
+    /// Writes a last checkpoint, because a reader may keep the engine open until the process exits.
+    fn finish(&self) {
+        if !self.is_corrupt
+            && let Err(error) = self.engine.persist()
+        {
+            tracing::warn!(
+                error = chain(&error),
+                "cannot write a checkpoint; the next start replays the log"
+            );
+        }
+    }
+
     /// Returns `None` if the driver has stopped.
     fn perform(&mut self, task: &ApplyTask) -> Option<ApplyResult> {
         while !self.is_corrupt {
@@ -223,9 +234,6 @@ impl ApplyWorker {
                 ApplyTask::Reclaim => self.reclaim(),
                 ApplyTask::Expired { now_ms, limit } => {
                     self.engine.expired(*now_ms, *limit).map(ApplyResult::Expired)
-                }
-                ApplyTask::Evictable { max_bytes, limit } => {
-                    self.engine.evictable(*max_bytes, *limit).map(ApplyResult::Evictable)
                 }
             };
             match result {
@@ -274,7 +282,6 @@ impl ApplyWorker {
                 ApplyResult::Applied { through: self.through, mismatch: None }
             }
             ApplyTask::Expired { .. } => ApplyResult::Expired(Vec::new()),
-            ApplyTask::Evictable { .. } => ApplyResult::Evictable(Vec::new()),
             ApplyTask::Reclaim => ApplyResult::Reclaimed,
             ApplyTask::Persist | ApplyTask::Switch(_) | ApplyTask::Rebuilt(_) => {
                 ApplyResult::Persisted { through: self.persisted }

@@ -17,7 +17,7 @@ use super::engine::Engine;
 const MIB: u64 = 1 << 20;
 /// Space that the engine needs to reopen and to apply its next batches.
 const REOPEN_BYTES: u64 = 16 * MIB;
-/// Enough to flush a memtable.
+/// Enough to write a checkpoint.
 const RESERVE_BYTES: u64 = 24 * MIB;
 /// Limit on the space that is kept free for compaction.
 const HEADROOM_MAX: u64 = 1024 * MIB;
@@ -81,7 +81,7 @@ impl DiskSpace {
     /// Measures the engine and the file system. The driver calls it on every tick, with the size of
     /// the entries that the engine has not applied yet.
     pub(crate) fn measure(&self, engine: &dyn Engine, unapplied_bytes: u64, is_log_full: bool) {
-        // An entry is written to the engine's journal and then to a table.
+        // A checkpoint writes an entry to a table, and a compaction copies it.
         let headroom = engine.table_bytes().min(HEADROOM_MAX) + 2 * unapplied_bytes;
         let required = self.shared.min_free_bytes.saturating_add(headroom);
         let is_near = self.shared.usage.lock().free < required.saturating_add(TIGHT_BYTES);

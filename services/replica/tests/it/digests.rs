@@ -33,6 +33,16 @@ fn corrupt_value(dir: &Path, key: &str) -> Result<(), fjall::Error> {
     database.persist(PersistMode::SyncAll)
 }
 
+/// Writes a record of a stopped node to the engine's journal, as 0.3.0 does with every record.
+fn journal_record(dir: &Path, key: &str) -> Result<(), fjall::Error> {
+    let database = Database::builder(dir.join("state/state-1")).open()?;
+    let state = database.keyspace("state", KeyspaceCreateOptions::default)?;
+    let key = format!("k{key}");
+    let record = state.get(key.as_bytes())?.expect("the key is stored");
+    state.insert(key.as_bytes(), record)?;
+    database.persist(PersistMode::SyncAll)
+}
+
 fn newest_journal(state: &Path) -> PathBuf {
     let files = std::fs::read_dir(state).expect("a state");
     let files = files.map(|file| file.expect("a file").path());
@@ -408,6 +418,7 @@ async fn journal_with_missing_page_loses_no_acknowledged_write() {
     })
     .await;
     node.abort().await;
+    journal_record(dir.path(), "last").unwrap();
     let journal = newest_journal(&dir.path().join("state/state-1"));
     let mut bytes = std::fs::read(&journal).unwrap();
     let value = &random.as_bytes()[20_000..20_100];

@@ -91,11 +91,19 @@ async fn idle_node_compacts_its_last_entries_by_age() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_engine_returns_space_of_overwritten_values_after_restart() {
     let mut cluster = Cluster::start(1, |_| ()).await;
-    for round in 0..24 {
-        put_large(&cluster, &format!("key/{}", round % 3)).await;
+    // Only the last value of a key reaches a checkpoint, and each stop writes one.
+    for keys in [12, 3] {
+        for key in 0..12 {
+            if key < keys {
+                put_large(&cluster, &format!("key/{key}")).await;
+            } else {
+                send_until_ok(http().put(cluster.url(0, &format!("/v1/kv/key/{key}"))).body("1"))
+                    .await;
+            }
+        }
         cluster.converged().await;
+        restart(&mut cluster).await;
     }
-    restart(&mut cluster).await;
     let state = cluster.dir(0).join("state");
     assert!(allocated_bytes(&state) > 12 * MIB);
     eventually("the engine has shrunk", async || allocated_bytes(&state) <= 6 * MIB).await;

@@ -9,7 +9,7 @@ use crate::cluster_fixture::Cluster;
 use crate::digests::{flush_tables, until_applied, until_compacted};
 use crate::support::{http, replace_dir, send};
 
-/// The first half of the keys is in a table, and the second half only in the journal.
+/// Each half of the keys is in a checkpoint of its own.
 const KEYS: usize = 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +70,7 @@ async fn write_keys(cluster: &Cluster, node: usize, keys: std::ops::Range<usize>
     until_applied(&cluster.url(node, "")).await;
 }
 
-/// Fills the table and the journal of `node`, and stops it.
+/// Fills the tables of `node`, and stops it.
 async fn fill(cluster: &mut Cluster, node: usize) {
     write_keys(cluster, node, 0..KEYS / 2).await;
     cluster.kill(node).await;

@@ -1,6 +1,7 @@
 //! Repairs, checks and measures fjall's journal files.
 //!
-//! Batches are journaled without an fsync, so a power loss can leave a hole before later data.
+//! They hold the batches of 0.3.0 and earlier, and the small checkpoints on a full disk. A power
+//! loss can leave a hole before later data.
 //! fjall drops an unterminated batch, but refuses to open a journal with a corrupt terminated one.
 //! Such a journal is truncated at that batch; the log has the lost entries.
 //!
@@ -82,10 +83,14 @@ pub(super) fn truncate(dir: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Empties the active journal of a closed database, all of whose batches are in tables. The file
+/// Empties the journals of a closed database, all of whose batches are in tables. The active file
 /// stays, because fjall recovers its sequence number only if it finds one.
 pub(super) fn clear(dir: &Path) -> io::Result<()> {
-    let Some(path) = newest(dir)? else { return Ok(()) };
+    let mut journals = all(dir)?;
+    let Some(path) = journals.pop() else { return Ok(()) };
+    for sealed in journals {
+        fs::remove_file(sealed)?;
+    }
     let file = OpenOptions::new().write(true).open(&path)?;
     file.set_len(0)?;
     file.sync_all()
@@ -190,6 +195,7 @@ mod tests {
             head = entry.head();
             let mutations = command.mutations(entry.position);
             store.apply(&[Arc::new(DecodedEntry { head, mutations, check: None })]).unwrap();
+            store.persist_to_journal().unwrap();
         }
         newest(dir).unwrap().unwrap()
     }

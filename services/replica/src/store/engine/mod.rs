@@ -1,7 +1,7 @@
 //! The storage engine for committed records.
 //!
 //! [`fjall`] is the production engine, and `memory` the model for tests. The log is authoritative:
-//! an engine may lose its newest batches in a power loss, but never part of one, and then recovers
+//! an engine may lose its newest batches in a crash, but never part of one, and then recovers
 //! from the log.
 //!
 //! **Invariant:** records, applied head, epochs and digest change in one atomic batch.
@@ -13,7 +13,6 @@ mod journal;
 pub(crate) mod key_counts;
 #[cfg(test)]
 pub(crate) mod memory;
-mod memtables;
 #[cfg(test)]
 mod model;
 pub(crate) mod unused;
@@ -169,22 +168,10 @@ pub(crate) struct TableFile {
     pub(crate) checksum: u128,
 }
 
-/// A key with a TTL that the engine has selected for eviction.
-pub(crate) struct EvictionCandidate {
-    pub(crate) key: Bytes,
-    pub(crate) version: Position,
-    pub(crate) expires_at_ms: u64,
-}
-
 /// A store of records.
 pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns a record, even if it has expired.
     fn get(&self, key: &[u8]) -> Result<Option<Record>>;
-
-    /// Like [`Self::get`], for a write that is being evaluated. No unapplied entry may change `key`.
-    fn get_for_update(&self, key: &[u8]) -> Result<Option<Record>> {
-        self.get(key)
-    }
 
     /// Applies consecutive entries in one batch. Returns the digest after each.
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>>;
@@ -220,12 +207,6 @@ pub(crate) trait Engine: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns up to `limit` of the users' keys, earliest expiry first, whose deletion brings the size
-    /// in [`key_counts`](Self::key_counts) down to `max_bytes`.
-    fn evictable(&self, _max_bytes: u64, _limit: usize) -> Result<Vec<EvictionCandidate>> {
-        Ok(Vec::new())
-    }
-
     /// Returns the work for the sweep, if the engine tracks it.
     fn unused_elements(&self) -> Option<&UnusedElements> {
         None
@@ -241,7 +222,7 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Serves reads again, once the lost batches have been replayed.
     fn resume(&self);
 
-    /// Size of the tables that hold the current state, and of the memtables that will become tables.
+    /// Size of the tables that hold the current state, and of the changes that will become tables.
     fn table_bytes(&self) -> u64;
 
     /// Estimated size of the live records, without compression.

@@ -15,7 +15,7 @@ use replication::{Epoch, Index};
 
 use super::fjall::Store;
 use super::memory::Memory;
-use super::{Applied, DecodedEntry, Engine};
+use super::{Applied, DecodedEntry, Engine, Snapshot};
 
 const GROUP: &str = "model";
 
@@ -24,6 +24,15 @@ enum Action {
     /// Some entries in one batch.
     Apply(Vec<Vec<Change>>),
     Reopen,
+    Checkpoint,
+    /// Lose the batches after the last checkpoint, and replay them.
+    Crash,
+    /// Keep a snapshot until the store closes.
+    Pin,
+    /// Set the table's budget in bytes.
+    Budget(u64),
+    /// Compact as on a full disk.
+    Reclaim,
     /// Copy everything into a fresh store through a snapshot.
     Ship,
 }
@@ -44,7 +53,16 @@ fn change() -> impl Strategy<Value = Change> {
 
 fn action() -> impl Strategy<Value = Action> {
     let entries = prop::collection::vec(prop::collection::vec(change(), 0..5), 1..4);
-    prop_oneof![8 => entries.prop_map(Action::Apply), 1 => Just(Action::Reopen), 1 => Just(Action::Ship)]
+    prop_oneof![
+        12 => entries.prop_map(Action::Apply),
+        3 => Just(Action::Checkpoint),
+        3 => Just(Action::Pin),
+        2 => (100_u64..10_000).prop_map(Action::Budget),
+        1 => Just(Action::Crash),
+        1 => Just(Action::Reclaim),
+        1 => Just(Action::Reopen),
+        1 => Just(Action::Ship),
+    ]
 }
 
 fn steps(applied: &Applied, entries: Vec<Vec<Change>>) -> Vec<Arc<DecodedEntry>> {
@@ -66,17 +84,26 @@ fn all(engine: &dyn Engine) -> Vec<(Bytes, replication::command::Record)> {
     snapshot.records(Bound::Unbounded).collect::<Result<_, _>>().unwrap()
 }
 
+fn keys() -> impl Iterator<Item = Bytes> {
+    (0..6_u8).flat_map(|name| [Space::User.key(&[name, 0xff]), Space::Request.key(&[name, 0xff])])
+}
+
+fn compare_snapshots(actual: &dyn Snapshot, expected: &dyn Snapshot) {
+    assert_eq!(actual.applied(), expected.applied());
+    for key in keys() {
+        assert_eq!(actual.get(&key).unwrap(), expected.get(&key).unwrap());
+        let records = actual.records(Bound::Excluded(key.clone())).map(Result::unwrap);
+        assert!(records.eq(expected.records(Bound::Excluded(key)).map(Result::unwrap)));
+    }
+}
+
 fn compare(store: &Store, memory: &Memory) {
     assert_eq!(store.applied(), memory.applied());
     assert_eq!(store.root(), memory.root());
     let records = all(memory);
     assert_eq!(all(store), records);
-    for (key, record) in &records {
-        assert_eq!(store.get(key).unwrap().as_ref(), Some(record));
-    }
-    // Only these keys enter the record cache, so that the others keep using the footprint cache.
-    for key in (0..3).map(|name| Space::User.key(&[name, 0xff])) {
-        assert_eq!(store.get_for_update(&key).unwrap(), memory.get(&key).unwrap());
+    for key in keys() {
+        assert_eq!(store.get(&key).unwrap(), memory.get(&key).unwrap());
     }
     for now_ms in [0, 10, 49, 50, u64::MAX] {
         let expired = |engine: &dyn Engine| {
@@ -91,19 +118,34 @@ fn compare(store: &Store, memory: &Memory) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
     #[test]
-    fn store_matches_model(actions in prop::collection::vec(action(), 1..20)) {
+    fn store_matches_model(actions in prop::collection::vec(action(), 1..40)) {
         let dir = tempfile::tempdir().unwrap();
         let mut generation = 0;
         let path = |generation: u32| dir.path().join(generation.to_string());
         let mut store = Store::open(&path(0), GROUP).unwrap();
         let memory = Memory::new(GROUP);
+        let mut log: Vec<Arc<DecodedEntry>> = Vec::new();
+        let mut pinned: Vec<[Arc<dyn Snapshot>; 2]> = Vec::new();
         for action in actions {
             match action {
                 Action::Apply(entries) => {
                     let steps = steps(&store.applied(), entries);
                     prop_assert_eq!(store.apply(&steps).unwrap(), memory.apply(&steps).unwrap());
+                    log.extend(steps);
+                }
+                Action::Checkpoint => store.persist().unwrap(),
+                Action::Budget(bytes) => store.set_budget(bytes).unwrap(),
+                Action::Reclaim => store.reclaim().unwrap(),
+                Action::Pin => pinned.push([store.snapshot().unwrap(), memory.snapshot().unwrap()]),
+                Action::Crash => {
+                    pinned.clear();
+                    assert!(store.reopen().unwrap());
+                    store.apply(&log[store.applied().head.index().0 as usize..]).unwrap();
+                    store.resume();
+                    store.resume_compaction().unwrap();
                 }
                 Action::Reopen => {
+                    pinned.clear();
                     drop(store);
                     store = Store::open(&path(generation), GROUP).unwrap();
                 }
@@ -117,9 +159,40 @@ proptest! {
                     store = fresh;
                 }
             }
+            for [actual, expected] in &pinned {
+                compare_snapshots(&**actual, &**expected);
+            }
             compare(&store, &memory);
         }
     }
+}
+
+/// The budget holds few keys, so readers keep adding what the writer replaces.
+#[test]
+fn concurrent_readers_see_whole_batches_and_no_stale_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), GROUP).unwrap();
+    store.set_budget(64 * 1024).unwrap();
+    let keys: Vec<_> = (0..=u8::MAX).map(|name| Space::User.key(&[name])).collect();
+    let put =
+        |key| Change::Put { key, value: Bytes::new(), content_type: None, expires_at_ms: None };
+    let put_all = || {
+        let changes = keys.iter().cloned().map(put).collect();
+        store.apply(&steps(&store.applied(), vec![changes])).unwrap();
+    };
+    put_all();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (0..60).for_each(|_| put_all()));
+        while !writer.is_finished() {
+            let snapshot = store.snapshot().unwrap();
+            let pinned = snapshot.applied().head.position;
+            for key in &keys {
+                assert_eq!(snapshot.get(key).unwrap().unwrap().version, pinned);
+                let applied = store.applied().head.position;
+                assert!(store.get(key).unwrap().unwrap().version >= applied);
+            }
+        }
+    });
 }
 
 #[test]
@@ -200,6 +273,7 @@ fn crash_at_any_offset_keeps_position_digest_and_records_consistent() {
         let changes =
             vec![put(i), Change::Delete { key: Space::User.key(&[(i + 3) % 7]) }, put(i + 1)];
         roots.extend(store.apply(&steps(&store.applied(), vec![changes])).unwrap());
+        store.persist_to_journal().unwrap();
     }
     drop(store);
     let end = journal_end(&original);

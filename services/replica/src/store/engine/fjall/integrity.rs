@@ -138,6 +138,7 @@ mod tests {
             let mutations = Command::Write { changes: vec![change] }.mutations(entry.position);
             let decoded = DecodedEntry { head: entry.head(), mutations, check: None };
             store.apply(&[Arc::new(decoded)]).unwrap();
+            store.persist_to_journal().unwrap();
         }
     }
 
@@ -166,6 +167,21 @@ mod tests {
         with_sealed_journal(dir.path());
         let store = Store::open_checked(dir.path(), "g", CACHE_BYTES).unwrap();
         assert_eq!(store.applied().head.index().0, 60);
+        assert!(matches_digest(&store).unwrap());
+    }
+
+    #[test]
+    fn old_journals_do_not_hide_newer_checkpoint() {
+        let dir = tempfile::tempdir().unwrap();
+        with_sealed_journal(dir.path());
+        let store = Store::open_checked(dir.path(), "g", CACHE_BYTES).unwrap();
+        let head = store.applied().head.extend(Epoch(1), Bytes::new()).head();
+        let mutations = (0..60_u8).map(|key| (Space::User.key(&[key]), None)).collect();
+        store.apply(&[Arc::new(DecodedEntry { head, mutations, check: None })]).unwrap();
+        drop(store);
+        let store = Store::open_checked(dir.path(), "g", CACHE_BYTES).unwrap();
+        assert_eq!(store.applied().head, head);
+        assert_eq!(store.get(&Space::User.key(&[59])).unwrap(), None);
         assert!(matches_digest(&store).unwrap());
     }
 

@@ -8,46 +8,56 @@
 //! | `x`, expiry in ms (8 bytes, big endian), key | the record's version, postcard |
 //! | `d`, two bytes | legacy: part of the digest, 16 bytes, little endian, if `m` has no digest |
 //!
-//! Batches are journaled without an fsync, because the log has them. Only [`Engine::persist`]
-//! syncs, and the log is not compacted beyond that point.
+//! Batches change only the write-back [`table`], because the log has them. A [`checkpoint`] writes
+//! them to fjall, and the log is not compacted beyond that point.
 
 mod census;
-mod footprints;
+mod checkpoint;
+mod dirty;
+mod gaps;
 mod garbage;
+mod hash_index;
 mod integrity;
 mod metadata;
 mod partial;
 mod reclaim;
-mod record_cache;
+mod scan_time;
+mod slot;
 mod slow_disk;
+mod snapshot;
+mod stored;
+mod table;
+mod updates;
 
-use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use chassis::problem::chain;
 use fjall::config::PartitioningPolicy;
-use fjall::{
-    AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode,
-    Readable,
-};
+use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions};
 use mutex::{Mutex, MutexGuard, RwLock};
-use replication::command::{Record, Space};
+use replication::command::Record;
 use replication::digest::Sum;
 use replication::{Index, Position};
 
-use self::footprints::FootprintCache;
+use self::dirty::Update;
+pub(crate) use self::garbage::GARBAGE_INTERVAL;
 use self::garbage::Garbage;
 use self::metadata::{LiveSize, META, Metadata};
 use self::reclaim::Compaction;
-use self::record_cache::RecordCache;
+use self::scan_time::ScanTime;
+use self::slot::Slot;
 use self::slow_disk::SlowDisk;
+use self::snapshot::StoreSnapshot;
+use self::stored::StoredState;
+use self::table::{CHECKPOINT_BYTES, Table};
 use super::key_counts::KeyCounts;
 use super::unused::UnusedElements;
 use super::{
-    Applied, Batch, DecodedEntry, Engine, EngineError, EvictionCandidate, Footprint, NetChange,
-    Records, Result, Snapshot, TableFile, io_error, journal, memtables,
+    Applied, DecodedEntry, Engine, EngineError, Footprint, Result, Snapshot, TableFile, io_error,
+    journal,
 };
 
 const EXPIRY: u8 = b'x';
@@ -64,8 +74,9 @@ pub(crate) struct Store {
     cache_bytes: u64,
     state: RwLock<State>,
     metadata: Mutex<Metadata>,
-    footprints: Mutex<FootprintCache>,
-    index_bounds: Mutex<IndexBounds>,
+    /// Lower bound on the keys of the expiry index. Scans start there, to skip the tombstones of
+    /// earlier removals. A time alone would not do, because many keys can share one.
+    expiry_bound: Mutex<Bytes>,
     initial_counts: Mutex<Option<KeyCounts>>,
     /// Free space at which a full compaction is worth trying: 0 after a record was replaced or
     /// deleted, `u64::MAX` if the tables hold no garbage.
@@ -73,21 +84,6 @@ pub(crate) struct Store {
     garbage: Garbage,
     unused: UnusedElements,
     slow_disk: SlowDisk,
-}
-
-/// Lower bounds on the keys of the expiry index. Scans start there, to skip the tombstones of earlier
-/// removals. A time alone would not do, because many keys can share one.
-struct IndexBounds {
-    /// The bound for the records of all key spaces.
-    expiry: Bytes,
-    /// The bound for the users' keys.
-    eviction: Bytes,
-}
-
-impl Default for IndexBounds {
-    fn default() -> Self {
-        Self { expiry: expiry_key(0, &[]), eviction: expiry_key(0, &[]) }
-    }
 }
 
 /// The replaceable database handle. fjall rejects all writes after a failed one, so recovery from a
@@ -103,10 +99,11 @@ struct State {
 struct OpenDatabase {
     database: Database,
     keyspace: Keyspace,
-    records: RecordCache,
+    table: Arc<Table>,
     compaction: Compaction,
-    /// A full compaction is running, and fjall's worker waits for it.
-    is_worker_blocked: AtomicBool,
+    scan_time: ScanTime,
+    /// A compaction of all tables is running, and every other compaction waits for it.
+    is_rewriting: AtomicBool,
 }
 
 /// Returns the options of a new keyspace. fjall stores them, so an existing one keeps its own.
@@ -118,7 +115,7 @@ struct OpenDatabase {
 fn keyspace_options() -> KeyspaceCreateOptions {
     let below_level_0 = || PartitioningPolicy::new([false, true]);
     KeyspaceCreateOptions::default()
-        .max_memtable_size(memtables::BYTES)
+        .max_memtable_size(CHECKPOINT_BYTES)
         .filter_block_partitioning_policy(below_level_0())
         .index_block_partitioning_policy(below_level_0())
 }
@@ -152,29 +149,21 @@ impl OpenDatabase {
         };
         let keyspace = database.keyspace("state", keyspace_options)?;
         let metadata = Metadata::read(&database.snapshot(), &keyspace)?;
-        let records = RecordCache::default();
-        let opened =
-            Self { database, keyspace, records, compaction, is_worker_blocked: false.into() };
-        Ok((opened, metadata.unwrap_or_else(|| Metadata::empty(group))))
+        let metadata = metadata.unwrap_or_else(|| Metadata::empty(group));
+        let table = Arc::new(Table::new(StoredState::pin(&database, &keyspace), metadata.clone()));
+        let scan_time = ScanTime::default();
+        let is_rewriting = AtomicBool::new(false);
+        Ok((Self { database, keyspace, table, compaction, scan_time, is_rewriting }, metadata))
     }
 
-    /// Waits for memtable capacity and returns an empty batch.
-    fn batch(&self) -> Result<OwnedWriteBatch> {
-        match self.compaction {
-            Compaction::Background => {
-                memtables::make_room(&self.database, &self.keyspace, &self.is_worker_blocked)?;
-            }
-            Compaction::Manual if self.memtable_bytes() >= memtables::BYTES => self.flush()?,
-            Compaction::Manual => (),
-        }
-        Ok(self.database.batch())
+    fn pin_stored(&self) -> Arc<StoredState> {
+        StoredState::pin(&self.database, &self.keyspace)
     }
+}
 
-    fn get(&self, key: &[u8]) -> Result<Option<Record>> {
-        match self.keyspace.get(key)? {
-            Some(bytes) => Ok(Some(postcard::from_bytes(&bytes)?)),
-            None => Ok(None),
-        }
+impl State {
+    fn readable(&self) -> Result<&Arc<OpenDatabase>> {
+        self.opened.as_ref().filter(|_| self.is_readable).ok_or(EngineError::Reopening)
     }
 }
 
@@ -197,8 +186,7 @@ impl Store {
             cache_bytes,
             state: RwLock::new(state),
             metadata: Mutex::new(metadata),
-            footprints: Mutex::default(),
-            index_bounds: Mutex::default(),
+            expiry_bound: Mutex::new(expiry_key(0, &[])),
             initial_counts: Mutex::new(is_new.then(KeyCounts::default)),
             garbage: Garbage::default(),
             unused: UnusedElements::default(),
@@ -207,24 +195,35 @@ impl Store {
         })
     }
 
-    /// Returns the memory that recent writes occupy: the memtables and the cached footprints.
+    /// Returns an upper bound on the memory of the write-back table.
     pub(crate) fn buffered_bytes(&self) -> u64 {
         let Ok(opened) = self.writer() else { return 0 };
-        let sealed = opened.keyspace.sealed_memtable_count() as u64 * memtables::BYTES;
-        let footprints = self.footprints.lock().bytes();
-        opened.memtable_bytes() + sealed + footprints as u64
+        opened.table.current().dirty.memory_bytes() + opened.table.index.memory_bytes()
     }
 
-    /// Frees the memory that [`Store::buffered_bytes`] reports. Blocks until the tables are written.
+    /// Frees the memory that [`Store::buffered_bytes`] reports. Blocks during a checkpoint.
     pub(crate) fn flush_buffers(&self) -> Result<()> {
-        *self.footprints.lock() = FootprintCache::default();
         let opened = self.writer()?;
-        Ok(memtables::flush_all(&opened.database, &opened.keyspace)?)
+        opened.checkpoint()?;
+        opened.table.invalidate(&mut opened.table.lock_writer(), opened.pin_stored());
+        opened.release_tables()
+    }
+
+    /// Writes the applied state to fjall's journal, where 0.3.0 has its newest batches.
+    #[cfg(test)]
+    pub(crate) fn persist_to_journal(&self) -> Result<()> {
+        let opened = self.writer()?;
+        let mut writer = opened.table.lock_writer();
+        opened.write_dirty(&mut writer, OpenDatabase::append_to_journal)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_budget(&self, bytes: u64) -> Result<()> {
+        self.writer().map(|opened| opened.table.set_budget(bytes))
     }
 
     fn reader(&self) -> Result<Arc<OpenDatabase>> {
-        let state = self.state.read();
-        state.opened.clone().filter(|_| state.is_readable).ok_or(EngineError::Reopening)
+        self.state.read().readable().cloned()
     }
 
     fn writer(&self) -> Result<Arc<OpenDatabase>> {
@@ -232,7 +231,7 @@ impl Store {
         state.opened.clone().ok_or(EngineError::Reopening)
     }
 
-    /// Returns whether the metadata exists. An interrupted install leaves none.
+    /// Returns whether the metadata exists.
     #[cfg(test)]
     pub(crate) fn is_complete(&self) -> Result<bool> {
         Ok(self.reader()?.keyspace.get(META)?.is_some())
@@ -244,79 +243,53 @@ impl Store {
 
     /// Pins the current state, and returns it with the size of its records.
     fn pin(&self) -> Result<(StoreSnapshot, LiveSize)> {
-        let opened = self.reader()?;
-        let snapshot = opened.database.snapshot();
-        let metadata = Metadata::read(&snapshot, &opened.keyspace)?;
-        let Metadata { applied, digest, live, .. } =
-            metadata.unwrap_or_else(|| self.metadata().clone());
-        let slow_disk = self.slow_disk.clone();
-        Ok((StoreSnapshot { snapshot, opened, applied, root: digest.root(), slow_disk }, live))
+        let snapshot = self.snapshot_of(self.reader()?);
+        let live = snapshot.version.metadata.live;
+        Ok((snapshot, live))
     }
 
-    fn index_bounds(&self) -> MutexGuard<'_, IndexBounds> {
-        self.index_bounds.lock()
+    fn snapshot_of(&self, opened: Arc<OpenDatabase>) -> StoreSnapshot {
+        StoreSnapshot { version: opened.table.current(), opened, slow_disk: self.slow_disk.clone() }
     }
+}
 
-    fn write(&self, batch: &Batch<'_>, metadata: &Metadata) -> Result<()> {
-        let opened = self.writer()?;
-        let keyspace = &opened.keyspace;
-        let mut writes = opened.batch()?;
-        for (key, NetChange { old, new }) in &batch.changes {
-            if let Some(at) = old.and_then(|old| old.expires_at_ms) {
-                writes.remove(keyspace, &*expiry_key(at, key));
-            }
-            match new {
-                // A job that was pushed and popped within the batch needs no tombstone.
-                None if old.is_none() => (),
-                None => writes.remove(keyspace, &***key),
-                Some((record, _)) => self.put(&mut writes, keyspace, key, record),
-            }
-        }
-        writes.insert(keyspace, META, metadata.encode());
-        Ok(writes.commit()?)
-    }
-
-    fn put(&self, writes: &mut OwnedWriteBatch, keyspace: &Keyspace, key: &Bytes, record: &Record) {
-        writes.insert(keyspace, &**key, encode_record(record));
-        if let Some(at) = record.expires_at_ms {
-            let index_key = expiry_key(at, key);
-            writes.insert(keyspace, &*index_key, encode(&record.version));
-            let mut bounds = self.index_bounds();
-            if index_key < bounds.eviction && key.first() == Some(&(Space::User as u8)) {
-                bounds.eviction = index_key.clone();
-            }
-            if index_key < bounds.expiry {
-                bounds.expiry = index_key;
-            }
+/// Writes a last checkpoint. The log covers a failure.
+impl Drop for Store {
+    fn drop(&mut self) {
+        if !std::thread::panicking()
+            && let Err(error) = self.persist()
+        {
+            tracing::debug!(
+                error = chain(&error),
+                "closed the storage engine without a checkpoint"
+            );
         }
     }
 }
 
 impl Engine for Store {
     fn get(&self, key: &[u8]) -> Result<Option<Record>> {
-        self.slow_disk.read(|| self.reader()?.get(key))
-    }
-
-    fn get_for_update(&self, key: &[u8]) -> Result<Option<Record>> {
-        let opened = self.reader()?;
-        opened.records.get_or_read(key, || self.slow_disk.read(|| opened.get(key)))
+        let hit = self.state.read().readable()?.table.get(key);
+        match hit {
+            Some(slot) => Ok(slot.record.clone()),
+            None => self.snapshot_of(self.reader()?).read_through(key),
+        }
     }
 
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>> {
-        let mut next = self.metadata().clone();
         let opened = self.writer()?;
-        let mut footprints = self.footprints.lock();
-        let batch =
-            footprints.batch(entries, &mut next.digest, &opened.records, |key| opened.get(key))?;
+        let mut writer = opened.start_batch()?;
+        let mut next = self.metadata().clone();
+        let batch = opened.net_changes(entries, &mut next.digest)?;
         for entry in entries {
             next.applied.advance(entry.head);
         }
         next.record(&batch);
         self.garbage.complete_live_size(&mut next.live);
-        self.write(&batch, &next)?;
+        opened.table.publish(&mut writer, &self.updates(&batch), next.clone());
+        writer.replay_bytes += updates::replay_bytes(entries);
         self.unused.record(&batch);
         *self.metadata() = next;
-        footprints.update(&batch, &opened.records);
         self.garbage.record(&batch);
         if batch.changes.values().any(|net| net.old.is_some()) {
             self.compact_at_free_bytes.store(0, Ordering::Relaxed);
@@ -333,7 +306,7 @@ impl Engine for Store {
     }
 
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
-        let (snapshot, _) = self.slow_disk.read(|| self.pin())?;
+        let (snapshot, _) = self.pin()?;
         Ok(Arc::new(snapshot))
     }
 
@@ -348,21 +321,20 @@ impl Engine for Store {
     fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>> {
         // A record that expires exactly at `now_ms` has expired: see `Record::is_live`.
         let end = expiry_key(now_ms.saturating_add(1), &[]);
-        let start = self.index_bounds().expiry.clone();
+        let start = self.expiry_bound.lock().clone();
         let mut expired = Vec::new();
         if start >= end {
             return Ok(expired);
         }
         let mut first_live = None;
-        for guard in self.writer()?.keyspace.range(start.to_vec()..end.to_vec()).take(limit) {
-            let (index_key, version) = guard.into_inner()?;
-            let index_key = Bytes::copy_from_slice(&index_key);
-            expired
-                .push((index_key.slice(EXPIRY_KEY_HEAD_BYTES..), postcard::from_bytes(&version)?));
+        let snapshot = self.snapshot_of(self.writer()?);
+        for found in snapshot.range(start, end.clone()).take(limit) {
+            let (index_key, record) = found?;
+            expired.push((index_key.slice(EXPIRY_KEY_HEAD_BYTES..), record.version));
             first_live.get_or_insert(index_key);
         }
         // No race: the calling thread is the only writer.
-        self.index_bounds().expiry = first_live.unwrap_or(end);
+        *self.expiry_bound.lock() = first_live.unwrap_or(end);
         Ok(expired)
     }
 
@@ -374,16 +346,12 @@ impl Engine for Store {
         self.count_initial_keys(should_stop)
     }
 
-    fn evictable(&self, max_bytes: u64, limit: usize) -> Result<Vec<EvictionCandidate>> {
-        self.find_evictable(max_bytes, limit)
-    }
-
     fn unused_elements(&self) -> Option<&UnusedElements> {
         Some(&self.unused)
     }
 
     fn persist(&self) -> Result<()> {
-        Ok(self.writer()?.database.persist(PersistMode::SyncAll)?)
+        self.writer()?.checkpoint()
     }
 
     fn reopen(&self) -> Result<bool> {
@@ -399,8 +367,7 @@ impl Engine for Store {
             OpenDatabase::new(&self.dir, &self.group, self.cache_bytes, Compaction::Manual)?;
         *self.initial_counts() = None;
         *self.metadata() = metadata;
-        *self.footprints.lock() = FootprintCache::default();
-        *self.index_bounds() = IndexBounds::default();
+        *self.expiry_bound.lock() = expiry_key(0, &[]);
         let mut state = self.state.write();
         state.opened = Some(Arc::new(opened));
         Ok(true)
@@ -411,12 +378,9 @@ impl Engine for Store {
     }
 
     fn table_bytes(&self) -> u64 {
-        self.slow_disk.read(|| {
-            let Ok(opened) = self.writer() else { return 0 };
-            // fjall's own total of the memtables misses the flushes that the writer does.
-            let sealed = opened.keyspace.sealed_memtable_count() as u64 * memtables::BYTES;
-            opened.keyspace.disk_space() + opened.memtable_bytes() + sealed
-        })
+        let Ok(opened) = self.writer() else { return 0 };
+        let version = opened.table.current();
+        version.stored.bytes + version.dirty.bytes()
     }
 
     fn live_bytes(&self) -> u64 {
@@ -433,11 +397,12 @@ impl Engine for Store {
     }
 
     fn resume_compaction(&self) -> Result<()> {
+        self.writer()?.maintain()?;
         let is_paused = self.writer()?.compaction == Compaction::Manual;
         if is_paused && self.is_unpinned() {
             self.restart(Compaction::Background)?;
         }
-        if is_paused { Ok(()) } else { self.trim_journal() }
+        if is_paused { Ok(()) } else { self.retire_journal() }
     }
 
     fn tables(&self) -> Vec<TableFile> {
@@ -456,84 +421,27 @@ impl Engine for Store {
 
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<()> {
         let opened = self.writer()?;
+        let mut writer = opened.start_batch()?;
         let mut next = self.metadata().clone();
-        let mut writes = opened.batch()?;
+        let mut updates = Vec::with_capacity(records.len());
         for (key, record) in &records {
-            next.add(key, Footprint::of(key, record));
-            self.put(&mut writes, &opened.keyspace, key, record);
+            let footprint = Footprint::of(key, record);
+            next.add(key, footprint);
+            updates.extend(self.index_expiry(key, record));
+            let slot = Slot::copied(key, record, footprint);
+            updates.push(Update { slot, replaces_record: false });
         }
-        writes.commit()?;
-        *self.metadata() = next;
+        self.publish(&opened, &mut writer, &updates, next);
         Ok(())
     }
 
     fn loaded(&self, applied: Applied) -> Result<()> {
+        let opened = self.writer()?;
+        let mut writer = opened.table.lock_writer();
         let metadata = Metadata { applied, ..self.metadata().clone() };
-        self.writer()?.keyspace.insert(META, metadata.encode())?;
-        *self.metadata() = metadata;
-        self.persist()
+        self.publish(&opened, &mut writer, &[], metadata);
+        opened.checkpoint_locked(&mut writer)
     }
-}
-
-struct StoreSnapshot {
-    snapshot: fjall::Snapshot,
-    opened: Arc<OpenDatabase>,
-    applied: Applied,
-    root: Sum,
-    slow_disk: SlowDisk,
-}
-
-impl Snapshot for StoreSnapshot {
-    fn applied(&self) -> &Applied {
-        &self.applied
-    }
-
-    fn root(&self) -> Sum {
-        self.root
-    }
-
-    fn get(&self, key: &Bytes) -> Result<Option<Record>> {
-        let stored = self.slow_disk.read(|| self.snapshot.get(&self.opened.keyspace, key))?;
-        Ok(stored.map(|bytes| postcard::from_bytes(&bytes)).transpose()?)
-    }
-
-    fn records(&self, start: Bound<Bytes>) -> Records<'_> {
-        self.records_with_prefix(&[], start)
-    }
-
-    fn records_with_prefix(&self, prefix: &[u8], start: Bound<Bytes>) -> Records<'_> {
-        let mut ranges = Vec::new();
-        for space in
-            [redis::elements::SPACE, Space::Slots as u8, Space::Request as u8, Space::User as u8]
-        {
-            match prefix.first() {
-                None => ranges.extend(key_range(&[space], &start)),
-                Some(first) if *first == space => ranges.extend(key_range(prefix, &start)),
-                Some(_) => (),
-            }
-        }
-        let records = ranges.into_iter().flat_map(move |range| {
-            self.slow_disk.read(|| self.snapshot.range::<Bytes, _>(&self.opened.keyspace, range))
-        });
-        Box::new(records.map(|guard| {
-            let (key, value) = guard.into_inner()?;
-            Ok((Bytes::copy_from_slice(&key), postcard::from_bytes(&value)?))
-        }))
-    }
-}
-
-/// Returns the range of the keys with `prefix` from `start` on, or `None` if it is empty. `prefix`
-/// starts with a key space.
-fn key_range(prefix: &[u8], start: &Bound<Bytes>) -> Option<(Bound<Bytes>, Bound<Bytes>)> {
-    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    let start = match start {
-        Bound::Included(key) | Bound::Excluded(key) if key[..] >= end[..] => return None,
-        Bound::Included(key) | Bound::Excluded(key) if key[..] >= *prefix => start.clone(),
-        _ => Bound::Included(Bytes::copy_from_slice(prefix)),
-    };
-    Some((start, Bound::Excluded(end.into())))
 }
 
 fn encode_record(record: &Record) -> Vec<u8> {
@@ -557,77 +465,99 @@ fn expiry_key(at_ms: u64, key: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use fjall::AbstractTree as _;
+    use std::ops::Bound;
+
     use replication::Epoch;
-    use replication::command::{Change, Command};
+    use replication::command::{Change, Command, Space};
 
     use super::*;
+    use crate::store::verify::matches_digest;
 
-    const MIB: usize = 1 << 20;
+    fn key(number: u32) -> Bytes {
+        Space::User.key(&number.to_be_bytes())
+    }
 
-    /// One batch with one value.
-    fn put(store: &Store, bytes: usize) -> Result<()> {
-        let key = Space::User.key(b"k");
-        let value = Bytes::from(vec![0; bytes]);
-        let change = Change::Put { key, value, content_type: None, expires_at_ms: None };
+    fn put(number: u32) -> Change {
+        let value = Bytes::from_static(b"value");
+        Change::Put { key: key(number), value, content_type: None, expires_at_ms: Some(9) }
+    }
+
+    fn delete(number: u32) -> Change {
+        Change::Delete { key: key(number) }
+    }
+
+    fn apply(store: &Store, changes: impl IntoIterator<Item = Change>) {
         let entry = store.applied().head.extend(Epoch(1), Bytes::new());
-        let mutations = Command::Write { changes: vec![change] }.mutations(entry.position);
-        store
-            .apply(&[Arc::new(DecodedEntry { head: entry.head(), mutations, check: None })])
-            .map(drop)
+        let changes = changes.into_iter().collect();
+        let mutations = Command::Write { changes }.mutations(entry.position);
+        let entry = DecodedEntry { head: entry.head(), mutations, check: None };
+        store.apply(&[Arc::new(entry)]).unwrap();
     }
 
-    fn fill_memtables(store: &Store, count: u64) {
-        for _ in (0..count * memtables::BYTES).step_by(MIB) {
-            put(store, MIB).unwrap();
-        }
+    fn first_key(snapshot: &dyn Snapshot) -> Bytes {
+        snapshot.records(Bound::Unbounded).next().unwrap().unwrap().0
     }
 
     #[test]
-    fn small_batches_during_busy_worker_keep_memtable_bounded() {
+    fn checkpoint_writes_one_version_and_no_tombstone_of_short_lived_record() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), "g").unwrap();
-        let keyspace = &store.writer().unwrap().keyspace;
-        let busy = keyspace.tree.get_flush_lock();
-        fill_memtables(&store, 3);
-        // More batches than the worker's queue holds.
-        for _ in 0..1500 {
-            put(&store, 1).unwrap();
+        for number in 1..100 {
+            apply(&store, [put(0), put(number)]);
+            apply(&store, [delete(number)]);
         }
-        let bytes = keyspace.tree.active_memtable().size();
-        drop(busy);
-        assert!(bytes < memtables::BYTES, "the memtable has {bytes} bytes");
-        fill_memtables(&store, 2);
-        assert!(keyspace.table_count() > 0);
+        store.persist().unwrap();
+        // The record, its expiry and the metadata.
+        assert_eq!(store.writer().unwrap().keyspace.approximate_len(), 3);
+        assert_eq!(journal::allocated_bytes(dir.path()).unwrap(), 0);
     }
 
     #[test]
-    fn writer_flushes_by_itself_while_worker_is_blocked() {
-        let dir = tempfile::tempdir().unwrap();
-        // This mode has no worker thread.
-        let (mut opened, _) = OpenDatabase::new(dir.path(), "g", 0, Compaction::Manual).unwrap();
-        opened.compaction = Compaction::Background;
-        opened.is_worker_blocked = true.into();
-        for key in 0..5_u8 {
-            let mut batch = opened.batch().unwrap();
-            batch.insert(&opened.keyspace, [key], vec![0; memtables::BYTES as usize]);
-            batch.commit().unwrap();
-        }
-        assert!(opened.keyspace.table_count() > 0);
-        assert_eq!(opened.keyspace.len().unwrap(), 5);
-    }
-
-    #[test]
-    fn writer_does_not_wait_for_failed_worker() {
+    fn memory_stays_within_budget_while_snapshot_is_open() {
+        const BUDGET_BYTES: u64 = 256 * 1024;
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), "g").unwrap();
-        let keyspace = &store.writer().unwrap().keyspace;
-        let busy = keyspace.tree.get_flush_lock();
-        fill_memtables(&store, 4);
-        let applied = store.applied();
-        std::fs::remove_dir(keyspace.path().join("tables")).unwrap();
-        drop(busy);
-        assert!(put(&store, 1).is_err());
-        assert_eq!(store.applied(), applied);
+        store.set_budget(BUDGET_BYTES).unwrap();
+        apply(&store, (0..1500).map(put));
+        let snapshot = store.snapshot().unwrap();
+        for number in 0..3000 {
+            apply(&store, [put(number)]);
+            assert!(store.buffered_bytes() < 2 * BUDGET_BYTES);
+        }
+        assert_eq!(snapshot.records(Bound::Unbounded).count(), 1500);
+        assert!(matches_digest(&store).unwrap());
+    }
+
+    #[test]
+    fn scan_skips_deleted_head_but_not_record_created_in_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        apply(&store, (0..100).map(put));
+        store.persist().unwrap();
+        apply(&store, (0..90).map(delete));
+        let earlier = store.snapshot().unwrap();
+        assert_eq!(first_key(&*earlier), key(90));
+        assert_eq!(store.writer().unwrap().table.current().gaps.skip(key(0)), key(90));
+        apply(&store, [put(5)]);
+        for _ in 0..2 {
+            assert_eq!(first_key(&*earlier), key(90));
+            assert_eq!(first_key(&*store.snapshot().unwrap()), key(5));
+            store.persist().unwrap();
+        }
+    }
+
+    #[test]
+    fn failed_checkpoint_keeps_records_for_next_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        apply(&store, [put(0)]);
+        let tables = store.writer().unwrap().keyspace.path().join("tables");
+        std::fs::remove_dir(&tables).unwrap();
+        assert!(store.persist().is_err());
+        std::fs::create_dir(&tables).unwrap();
+        store.persist().unwrap();
+        assert!(store.reopen().unwrap());
+        store.resume();
+        assert!(store.get(&key(0)).unwrap().is_some());
     }
 }

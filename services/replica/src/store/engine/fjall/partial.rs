@@ -1,8 +1,8 @@
 //! Writes a snapshot into an empty store in resumable steps.
 //!
-//! Records are ingested: they are written directly to tables and bypass the journal. One batch then
-//! adds their expiry index, their part of the digest and the last key. After a crash between the
-//! two, [`Store::recover_copy`] repeats that batch from the ingested records.
+//! Records are ingested directly and bypass the write-back table. One batch then adds their expiry
+//! index, their part of the digest and the last key. After a crash before its checkpoint,
+//! [`Store::recover_copy`] repeats that batch from the ingested records.
 //!
 //! **Invariant:** the records are exactly those of the state at the applied position, up to the last
 //! copied key.
@@ -14,21 +14,23 @@ use bytes::Bytes;
 use replication::Head;
 use replication::command::{Mutation, Record};
 
-use super::metadata::{META, Metadata};
-use super::{Store, encode, encode_record, expiry_key};
-use crate::store::engine::{Batch, DecodedEntry, Engine as _, Footprint, Result};
+use super::dirty::Update;
+use super::metadata::Metadata;
+use super::slot::{OVERHEAD_BYTES, Slot};
+use super::{Store, encode_record};
+use crate::store::engine::{DecodedEntry, Engine as _, Footprint, Result};
 
 /// The key whose value is the last copied key.
 const LAST_COPIED: &[u8] = b"m-copied";
 /// Size of the pending expiry index at which an ingestion ends.
-const MAX_PENDING_BYTES: usize = 16 * 1024 * 1024;
+const MAX_PENDING_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The batch that follows an ingestion.
 struct PendingIndex {
     metadata: Metadata,
     last_key: Option<Bytes>,
-    expiries: Vec<(Bytes, Vec<u8>)>,
-    bytes: usize,
+    expiries: Vec<Update>,
+    bytes: u64,
 }
 
 impl PendingIndex {
@@ -36,11 +38,11 @@ impl PendingIndex {
         Self { metadata, last_key: None, expiries: Vec::new(), bytes: 0 }
     }
 
-    fn add(&mut self, key: Bytes, record: &Record) {
+    fn add(&mut self, store: &Store, key: Bytes, record: &Record) {
         self.metadata.add(&key, Footprint::of(&key, record));
-        if let Some(at) = record.expires_at_ms {
-            self.bytes += key.len() + 2 * size_of::<(Bytes, Vec<u8>)>();
-            self.expiries.push((expiry_key(at, &key), encode(&record.version)));
+        if let Some(update) = store.index_expiry(&key, record) {
+            self.bytes += OVERHEAD_BYTES + update.slot.bytes();
+            self.expiries.push(update);
         }
         self.last_key = Some(key);
     }
@@ -56,6 +58,9 @@ impl Store {
         let opened = self.writer()?;
         let mut chunks = chunks.fuse().peekable();
         while chunks.peek().is_some() {
+            // The position must be durable before the records that belong to it.
+            opened.checkpoint()?;
+            opened.release_tables()?;
             let mut tables = opened.keyspace.start_ingestion()?;
             let mut pending = PendingIndex::new(self.metadata().clone());
             while pending.bytes < MAX_PENDING_BYTES
@@ -63,10 +68,11 @@ impl Store {
             {
                 for (key, record) in records {
                     tables.write(&*key, encode_record(&record))?;
-                    pending.add(key, &record);
+                    pending.add(self, key, &record);
                 }
             }
             tables.finish()?;
+            opened.table.invalidate(&mut opened.table.lock_writer(), opened.pin_stored());
             self.commit_index(pending)?;
         }
         Ok(())
@@ -75,14 +81,10 @@ impl Store {
     fn commit_index(&self, pending: PendingIndex) -> Result<()> {
         let Some(last_key) = pending.last_key else { return Ok(()) };
         let opened = self.writer()?;
-        let mut writes = opened.batch()?;
-        for (key, version) in pending.expiries {
-            writes.insert(&opened.keyspace, &*key, version);
-        }
-        writes.insert(&opened.keyspace, LAST_COPIED, &*last_key);
-        writes.insert(&opened.keyspace, META, pending.metadata.encode());
-        writes.commit()?;
-        *self.metadata() = pending.metadata;
+        let mut updates = pending.expiries;
+        let slot = Slot::metadata(LAST_COPIED, last_key.to_vec());
+        updates.push(Update { slot, replaces_record: false });
+        self.publish(&opened, &mut opened.table.lock_writer(), &updates, pending.metadata);
         Ok(())
     }
 
@@ -92,19 +94,17 @@ impl Store {
         let mut next = self.metadata().clone();
         let opened = self.writer()?;
         let entries = [Arc::new(DecodedEntry { head: at, mutations, check: None })];
-        let stored = |key: &[u8]| Ok(opened.get(key)?.map(|record| Footprint::of(key, &record)));
-        let batch = Batch::new(&entries, &mut next.digest, stored)?;
+        let mut writer = opened.start_batch()?;
+        let batch = opened.net_changes(&entries, &mut next.digest)?;
         next.applied.head = at;
         next.record(&batch);
-        self.write(&batch, &next)?;
-        *self.metadata() = next;
+        self.publish(&opened, &mut writer, &self.updates(&batch), next);
         Ok(())
     }
 
     /// Returns the last copied key, or `None` if no record has been copied.
     pub(crate) fn last_copied_key(&self) -> Result<Option<Bytes>> {
-        let value = self.writer()?.keyspace.get(LAST_COPIED)?;
-        Ok(value.map(|key| Bytes::copy_from_slice(&key)))
+        Ok(self.writer()?.get(LAST_COPIED)?.map(|record| record.value))
     }
 
     /// Indexes the records that an earlier process ingested just before it crashed.
@@ -114,7 +114,7 @@ impl Store {
         let snapshot = self.snapshot()?;
         for record in snapshot.records(start) {
             let (key, record) = record?;
-            pending.add(key, &record);
+            pending.add(self, key, &record);
         }
         self.commit_index(pending)
     }

@@ -1,11 +1,11 @@
 //! Space reclamation on a full disk.
 //!
-//! By itself fjall frees nothing there. Tombstones wait in the memtable for writes that are rejected,
-//! the journal is removed only when it reaches 64 MB, and a background compaction that runs out of
-//! space poisons the database. So the writer reopens the database without its worker thread and does
-//! the work itself, the steps that need the least space first:
+//! By itself fjall frees nothing there. It compacts only after further writes, which are rejected,
+//! and a background compaction that runs out of space poisons the database. So the writer reopens
+//! the database without its worker thread and does the work itself, the steps that need the least
+//! space first:
 //!
-//! 1. Flush the memtable and empty the journal.
+//! 1. Empty the journal and write a checkpoint.
 //! 2. Drop the tables of the last level that hold no live key.
 //! 3. Compact all tables, if the live records fit into the free space.
 //!
@@ -43,8 +43,7 @@ impl Store {
     pub(super) fn reclaim_space(&self) -> Result<()> {
         let (is_busy, transient) = {
             let opened = self.writer()?;
-            // Also reports a worker that has failed.
-            opened.database.persist(PersistMode::Buffer)?;
+            opened.maintain()?;
             (opened.is_worker_busy(), opened.transient_bytes())
         };
         let journal =
@@ -65,6 +64,7 @@ impl Store {
     }
 
     fn compact(&self) -> Result<()> {
+        self.writer()?.checkpoint()?;
         let has_dropped = self.writer()?.drop_dead_tables()?;
         if has_dropped && !self.restart(Compaction::Manual)? {
             return Ok(());
@@ -91,6 +91,17 @@ impl Store {
         Ok(())
     }
 
+    /// Empties a journal that an earlier release or a full disk has left. Only the writer may call this.
+    pub(super) fn retire_journal(&self) -> Result<()> {
+        let bytes =
+            journal::total_allocated_bytes(&self.dir).map_err(io_error("measure", &self.dir))?;
+        if bytes >= MIN_BYTES && !self.writer()?.is_worker_busy() && self.is_unpinned() {
+            self.writer()?.flush()?;
+            self.restart(Compaction::Background)?;
+        }
+        Ok(())
+    }
+
     /// Closes and opens the database while new readers wait. Returns false, and does nothing, if a
     /// reader still uses it.
     pub(super) fn restart(&self, compaction: Compaction) -> Result<bool> {
@@ -101,12 +112,18 @@ impl Store {
             return Ok(false);
         }
         let is_flushed = opened.keyspace.tree.get_highest_memtable_seqno().is_none();
+        let table = Arc::clone(&opened.table);
+        // A replaced file is removed with its last handle, and the next database may reuse its name.
+        table.refresh(|| opened.pin_stored());
         state.opened = None;
         if is_flushed {
             journal::clear(&self.dir)
                 .map_err(io_error("empty the engine journal in", &self.dir))?;
         }
-        let (opened, _) = OpenDatabase::new(&self.dir, &self.group, self.cache_bytes, compaction)?;
+        let (mut opened, _) =
+            OpenDatabase::new(&self.dir, &self.group, self.cache_bytes, compaction)?;
+        table.refresh(|| opened.pin_stored());
+        opened.table = table;
         state.opened = Some(Arc::new(opened));
         Ok(true)
     }
@@ -240,6 +257,7 @@ mod tests {
             expires_at_ms: None,
         };
         apply(store, keys.map(put).collect());
+        store.persist_to_journal().unwrap();
     }
 
     fn delete(store: &Store, keys: Range<u8>) {
@@ -326,6 +344,7 @@ mod tests {
         opened.flush().unwrap();
         opened.keyspace.tree.major_compact(3 * VALUE_BYTES, 0).unwrap();
         delete(&store, 0..10);
+        store.persist().unwrap();
         assert!(opened.drop_dead_tables().unwrap());
         assert!(opened.keyspace.disk_space() < 7 * VALUE_BYTES);
         assert_eq!(keys(&store), [10, 11]);

@@ -1,39 +1,71 @@
 //! Keeps the async runtime running while a read waits for the engine.
 //!
-//! Most reads take microseconds, so they run on the runtime's workers. But fjall blocks all reads
-//! during the five fsyncs that end a flush or a compaction. On a slow disk that takes seconds, in
+//! Most reads take microseconds, so they run on the runtime's workers. But fjall blocks scans
+//! during the five fsyncs that end a checkpoint or a compaction. On a slow disk that takes seconds, in
 //! which a blocked worker would send no heartbeats and no lease renewals, and the replicas would
 //! replace a working primary.
 //!
 //! While the disk is slow, a read therefore first hands its worker's other tasks to another thread.
-//! On a fast disk, waking that thread would cost more than the read.
+//! On a fast disk, waking that thread would cost more than the read. The reads that follow a
+//! slow one also hand over, because the data may have outgrown the page cache.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+/// A read of this duration has probably waited for the disk.
+const SLOW_READ: Duration = Duration::from_millis(1);
+const HANDOVERS_AFTER_SLOW_READ: u32 = 16;
+
 /// Whether the disk is slow. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct SlowDisk(Arc<AtomicBool>);
+pub(super) struct SlowDisk(Arc<Signals>);
+
+#[derive(Default)]
+struct Signals {
+    has_slow_fsyncs: AtomicBool,
+    handovers_left: AtomicU32,
+}
 
 impl SlowDisk {
     pub(super) fn set(&self, is_slow: bool) {
-        self.0.store(is_slow, Relaxed);
+        self.0.has_slow_fsyncs.store(is_slow, Relaxed);
     }
 
     pub(super) fn is_set(&self) -> bool {
-        self.0.load(Relaxed)
+        self.0.has_slow_fsyncs.load(Relaxed)
     }
 
     /// Runs `read`, which may wait for the fsyncs of another thread.
     pub(super) fn read<T>(&self, read: impl FnOnce() -> T) -> T {
-        if self.is_set() && can_hand_over_tasks() {
-            tokio::task::block_in_place(read)
-        } else {
-            read()
+        if !can_hand_over_tasks() {
+            return read();
         }
+        let handovers = self.0.handovers_left.load(Relaxed);
+        let (result, duration) = if self.is_set() || handovers > 0 {
+            tokio::task::block_in_place(|| timed(read))
+        } else {
+            timed(read)
+        };
+        if duration >= SLOW_READ {
+            self.0.handovers_left.store(HANDOVERS_AFTER_SLOW_READ, Relaxed);
+        } else if handovers > 0 {
+            self.0.handovers_left.store(handovers - 1, Relaxed);
+        }
+        result
     }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the duration affects the cost of reads, not results"
+)]
+pub(super) fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let start = Instant::now();
+    let result = work();
+    (result, start.elapsed())
 }
 
 fn can_hand_over_tasks() -> bool {
@@ -56,15 +88,23 @@ mod tests {
     type Read = fn(&Store, &dyn Snapshot);
 
     #[test]
+    fn point_reads_and_snapshots_do_not_wait_for_checkpoint() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        let opened = store.writer().unwrap();
+        let _checkpoint = opened.table.lock_writer();
+        let _manifest = opened.keyspace.tree.get_version_history_lock();
+        assert_eq!(store.get(b"k").unwrap(), None);
+        assert_eq!(store.snapshot().unwrap().get(&Bytes::from("k2")).unwrap(), None);
+        assert_eq!(store.table_bytes(), 0);
+    }
+
+    #[test]
     #[expect(clippy::disallowed_methods, reason = "the test controls its runtime's only worker")]
     fn read_that_waits_for_flush_on_slow_disk_does_not_block_other_tasks() {
-        let reads: [(&str, Read); 7] = [
-            ("get", |store, _| drop(store.get(b"k").unwrap())),
-            ("snapshot", |store, _| drop(store.snapshot().unwrap())),
-            ("table_bytes", |store, _| _ = store.table_bytes()),
+        let reads: [(&str, Read); 3] = [
             ("transient_bytes", |store, _| _ = store.transient_bytes()),
             ("tables", |store, _| drop(store.tables())),
-            ("snapshot get", |_, snapshot| drop(snapshot.get(&Bytes::from("k")).unwrap())),
             ("snapshot records", |_, snapshot| _ = snapshot.records(Bound::Unbounded).count()),
         ];
         let dir = tempfile::tempdir().unwrap();

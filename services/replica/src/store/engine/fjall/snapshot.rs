@@ -1,0 +1,161 @@
+//! Point and range reads of one version of the write-back table.
+
+use std::cmp::Ordering;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use replication::command::{Record, Space};
+use replication::digest::Sum;
+
+use super::OpenDatabase;
+use super::gaps::Gap;
+use super::slot::{self, Slot};
+use super::slow_disk::{SlowDisk, timed};
+use super::table::Version;
+use crate::store::engine::{Applied, Records, Result, Snapshot};
+
+/// A scan that takes this long to find its first record reports a gap. fjall does not count the
+/// tombstones that it skips. Unit tests report every gap.
+const GAP_MIN_COST: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_micros(30) };
+
+pub(super) struct StoreSnapshot {
+    pub(super) version: Arc<Version>,
+    pub(super) opened: Arc<OpenDatabase>,
+    pub(super) slow_disk: SlowDisk,
+}
+
+impl OpenDatabase {
+    /// Reads a key of the checkpoint on which `version` is based.
+    pub(super) fn read_stored(&self, version: &Version, key: &[u8]) -> Result<Option<Record>> {
+        let stored = version.stored.get(&self.keyspace, key)?;
+        stored.map(|value| slot::decode(key, &value)).transpose()
+    }
+
+    /// Returns the current record of `key`, without using the hash index.
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Record>> {
+        let version = self.table.current();
+        match version.dirty.get(key) {
+            Some(slot) => Ok(slot.record.clone()),
+            None => self.read_stored(&version, key),
+        }
+    }
+}
+
+impl StoreSnapshot {
+    /// Reads a key that the hash index lacks, and adds it there.
+    pub(super) fn read_through(&self, key: &[u8]) -> Result<Option<Record>> {
+        let slot = if let Some(slot) = self.version.dirty.get(key) {
+            Arc::clone(slot)
+        } else {
+            Slot::stored(key, self.slow_disk.read(|| self.opened.read_stored(&self.version, key))?)
+        };
+        self.opened.table.index.fill(&slot, self.version.batch);
+        Ok(slot.record.clone())
+    }
+
+    /// Returns the records from `start` up to, but excluding, `end`. An entry of the expiry index
+    /// appears as a record that has only a version.
+    pub(super) fn range(&self, start: Bytes, end: Bytes) -> Records<'_> {
+        let start = self.version.gaps.skip(start);
+        if start >= end {
+            return Box::new(std::iter::empty());
+        }
+        self.slow_disk.read(|| -> Records<'_> {
+            let mut records = self.opened.scan_time.measure(self.merge(start.clone(), end.clone()));
+            let (first, cost) = timed(|| records.next());
+            let gap_end = match &first {
+                Some(Ok((key, _))) => key,
+                Some(Err(_)) => &start,
+                None => &end,
+            };
+            if cost >= GAP_MIN_COST && *gap_end > start {
+                let gap = Gap { start: Bytes::copy_from_slice(&start), end: gap_end.clone(), cost };
+                self.opened.table.add_gap(&self.version, gap);
+            }
+            Box::new(first.into_iter().chain(records))
+        })
+    }
+
+    /// Merges the dirty slots of a range into its stored records.
+    fn merge(&self, start: Bytes, end: Bytes) -> Records<'_> {
+        let dirty = self.version.dirty.iter_from(&start);
+        let stored = self.version.stored.range(&self.opened.keyspace, start..end.clone());
+        let mut stored = stored.map(|guard| guard.into_inner()).fuse().peekable();
+        let mut dirty = dirty.take_while(move |slot| slot.key[..] < end[..]).peekable();
+        Box::new(std::iter::from_fn(move || {
+            loop {
+                let order = match (dirty.peek(), stored.peek()) {
+                    (Some(slot), Some(Ok((key, _)))) => slot.key[..].cmp(&key[..]),
+                    (Some(_), None) => Ordering::Less,
+                    (None, _) | (_, Some(Err(_))) => Ordering::Greater,
+                };
+                match order {
+                    Ordering::Greater => return stored.next().map(decode_pair),
+                    Ordering::Equal => drop(stored.next()),
+                    Ordering::Less => (),
+                }
+                let slot = dirty.next()?;
+                if let Some(record) = &slot.record {
+                    return Some(Ok((Bytes::copy_from_slice(&slot.key), record.clone())));
+                }
+            }
+        }))
+    }
+}
+
+impl Snapshot for StoreSnapshot {
+    fn applied(&self) -> &Applied {
+        &self.version.metadata.applied
+    }
+
+    fn root(&self) -> Sum {
+        self.version.metadata.digest.root()
+    }
+
+    fn get(&self, key: &Bytes) -> Result<Option<Record>> {
+        match self.opened.table.index.get(key, self.version.batch) {
+            Some(slot) => Ok(slot.record.clone()),
+            None => self.read_through(key),
+        }
+    }
+
+    fn records(&self, start: Bound<Bytes>) -> Records<'_> {
+        self.records_with_prefix(&[], start)
+    }
+
+    fn records_with_prefix(&self, prefix: &[u8], start: Bound<Bytes>) -> Records<'_> {
+        let start = match start {
+            Bound::Included(key) => key,
+            Bound::Excluded(key) => key.iter().copied().chain([0_u8]).collect::<Bytes>(),
+            Bound::Unbounded => Bytes::new(),
+        };
+        let mut ranges = Vec::new();
+        for space in
+            [redis::elements::SPACE, Space::Slots as u8, Space::Request as u8, Space::User as u8]
+        {
+            match prefix.first() {
+                None => ranges.extend(key_range(&[space], &start)),
+                Some(first) if *first == space => ranges.extend(key_range(prefix, &start)),
+                Some(_) => (),
+            }
+        }
+        Box::new(ranges.into_iter().flat_map(move |(start, end)| self.range(start, end)))
+    }
+}
+
+fn decode_pair(pair: fjall::Result<fjall::KvPair>) -> Result<(Bytes, Record)> {
+    let (key, value) = pair?;
+    Ok((Bytes::copy_from_slice(&key), slot::decode(&key, &value)?))
+}
+
+/// Returns the start and the end of the keys with `prefix` from `start` on. `prefix` starts with a
+/// key space.
+fn key_range(prefix: &[u8], start: &Bytes) -> Option<(Bytes, Bytes)> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    let start = if start[..] >= *prefix { start.clone() } else { Bytes::copy_from_slice(prefix) };
+    Some((start, end.into()))
+}
