@@ -1,20 +1,18 @@
-//! The background job that returns the disk space of deleted keys.
+//! The background job that removes tombstones and old versions from the storage engine.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use chassis::jobs::Job;
 use tokio::time::{sleep, timeout};
 
 use super::ReplicaHandle;
 use crate::blocking;
-
-const INTERVAL: Duration = Duration::from_secs(10);
+use crate::store::engine::fjall::GARBAGE_INTERVAL;
 
 /// Runs on every node.
 pub(crate) async fn run(replica: ReplicaHandle, job: Job) {
     loop {
-        sleep(INTERVAL).await;
+        sleep(GARBAGE_INTERVAL).await;
         // On a full disk, the apply thread reclaims the space.
         if replica.shared.disk.is_low() || replica.view().quarantine.is_some() {
             continue;
@@ -26,7 +24,7 @@ pub(crate) async fn run(replica: ReplicaHandle, job: Job) {
             std::pin::pin!(blocking::scan("collect_garbage", move || target.collect_garbage()));
         let mut written = 0;
         let result = loop {
-            if let Ok(result) = timeout(INTERVAL, &mut pass).await {
+            if let Ok(result) = timeout(GARBAGE_INTERVAL, &mut pass).await {
                 break result;
             }
             let engine = Arc::clone(&engine);
