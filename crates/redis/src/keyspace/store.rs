@@ -35,6 +35,14 @@ pub trait Store {
     /// Returns a record, unless it has expired.
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>>;
 
+    /// Reports a read of `key` to eviction, even if the key is absent. This item is internal to Quartet.
+    #[doc(hidden)]
+    fn record_read(&self, _key: &[u8]) {}
+
+    /// Reports to eviction that a write has found `key`. This item is internal to Quartet.
+    #[doc(hidden)]
+    fn record_update(&self, _key: &[u8]) {}
+
     /// Returns whether `key` has expired, and its removal is not logged yet. Needs a writable store.
     fn has_expired(&mut self, _key: &Bytes) -> Result<bool> {
         Ok(false)

@@ -1,6 +1,7 @@
 //! Replica settings: `deploy/config/replica.toml`, then `QUARTET_*` variables, then flags.
 
 mod authz;
+mod eviction_policy;
 mod redis;
 mod redis_address;
 pub(crate) mod restore_options;
@@ -15,6 +16,7 @@ use chassis::{ServiceSettings, StartError};
 use replication::slots::GroupTag;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::eviction_policy::EvictionPolicy;
 use self::redis::RedisSettings;
 pub(crate) use self::redis_address::{RedisAddress, RedisAddresses};
 
@@ -151,14 +153,18 @@ pub(crate) struct Store {
     pub min_free_bytes: u64,
     /// Time for which a retry with the same `Idempotency-Key` returns the first result.
     pub idempotency_window_seconds: u64,
-    /// Size of the keys and values, in bytes, above which the primary evicts keys with a TTL. 0 turns
+    /// Size of the keys and values, in bytes, above which the primary evicts keys. 0 turns
     /// eviction off.
     pub evict_above_bytes: u64,
+    /// The keys to evict, by the name of Redis's `maxmemory-policy`.
+    pub eviction_policy: EvictionPolicy,
 }
 
 impl Store {
     pub(crate) fn eviction_limit(&self) -> Option<u64> {
-        Some(self.evict_above_bytes).filter(|bytes| *bytes > 0)
+        let is_on =
+            self.evict_above_bytes > 0 && self.eviction_policy != EvictionPolicy::NoEviction;
+        is_on.then_some(self.evict_above_bytes)
     }
 }
 
@@ -205,6 +211,7 @@ impl Default for Store {
             min_free_bytes: 32 * 1024 * 1024,
             idempotency_window_seconds: 3600,
             evict_above_bytes: 0,
+            eviction_policy: EvictionPolicy::VolatileTtl,
         }
     }
 }

@@ -149,6 +149,10 @@ impl Driver {
                 (self.slot_command(*command), AckLevel::Quorum, responder)
             }
             Proposal::Blocking(write) => return self.propose_blocking(*write, now_ms),
+            Proposal::Evict(request) => {
+                self.evict(request, now_ms);
+                return Ok(());
+            }
             Proposal::Pause(request) => {
                 self.start_pause(request, now_ms);
                 return Ok(());

@@ -1,4 +1,4 @@
-//! Selects the keys to evict, in bounded memory and without an index.
+//! Selects the keys to evict, in bounded memory.
 //!
 //! A cursor cycles through the keys, like the hand of the CLOCK algorithm, and fills a pool with those
 //! of the lowest ranks. A scan ends after a whole cycle, which gives the exact order. It ends earlier if

@@ -12,6 +12,7 @@ use replication::command::Record;
 use replication::{Index, Position};
 
 use crate::features::FeatureGate;
+use crate::recent_reads::RecentReads;
 use crate::store::engine::{EngineError, Snapshot};
 use crate::time::GroupTime;
 use crate::view::{Page, Range, View};
@@ -27,6 +28,7 @@ pub(super) struct Store<'a> {
     /// The run is on a blocking thread.
     pub(super) has_own_thread: bool,
     pub(super) features: &'a FeatureGate,
+    pub(super) recent_reads: &'a RecentReads,
     pub(super) time: &'a GroupTime,
     /// The group time at which the current command sees keys expire.
     pub(super) now_ms: u64,
@@ -75,6 +77,14 @@ impl redis::Store for Store<'_> {
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>, Error> {
         let record = self.state.get(key);
         self.check(record)
+    }
+
+    fn record_read(&self, key: &[u8]) {
+        self.recent_reads.record(key);
+    }
+
+    fn record_update(&self, key: &[u8]) {
+        self.recent_reads.record_update(key);
     }
 
     fn has_expired(&mut self, key: &Bytes) -> Result<bool, Error> {

@@ -123,6 +123,7 @@ impl ReplicaHandle {
         deadline: Instant,
     ) -> Result<ReadResult<Option<Record>>, ReadError> {
         let view = self.wait_for_freshness(freshness, deadline).await?;
+        self.shared.recent_reads.record(key);
         let moved = || ReadError::SlotMoving;
         view.owns_slot_of(key).then_some(()).ok_or_else(moved)?;
         let stored = if view.engine.is_disk_slow() {
@@ -175,6 +176,7 @@ impl ReplicaHandle {
         let owns_slot =
             || self.view().owns_slot_of(&key).then_some(()).ok_or(ReadError::SlotMoving);
         owns_slot()?;
+        self.shared.recent_reads.record(&key);
         let read_key = key.clone();
         let read = move |reader: &mut SnapshotReader<'_>| {
             reader.elements(&read_key, cursor.as_deref(), limits)
@@ -205,6 +207,9 @@ impl ReplicaHandle {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadResult<Page>, ReadError> {
+        for key in &keys {
+            self.shared.recent_reads.record(key);
+        }
         let read = move |reader: &mut SnapshotReader<'_>| reader.values(keys, max_bytes);
         self.read_snapshot(read, value_bytes, freshness, deadline).await
     }

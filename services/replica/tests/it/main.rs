@@ -34,6 +34,7 @@ mod redis_capacity;
 mod redis_client;
 mod redis_commands;
 mod redis_every_node;
+mod redis_eviction;
 mod redis_group;
 mod redis_large;
 mod redis_long_commands;

@@ -77,6 +77,17 @@ impl Engine for Memory {
         Ok(expired.into_iter().take(limit).map(|(k, r)| (k.clone(), r.version)).collect())
     }
 
+    fn expiry_entries(&self, after: &[u8], limit: usize) -> Result<Vec<Bytes>> {
+        let mut entries = Vec::new();
+        for (key, record) in &self.0.lock().unwrap().records {
+            if let Some(at_ms) = record.expires_at_ms {
+                entries.push(Bytes::from([&at_ms.to_be_bytes()[..], &key[..]].concat()));
+            }
+        }
+        entries.sort();
+        Ok(entries.into_iter().filter(|entry| entry[..] > *after).take(limit).collect())
+    }
+
     fn persist(&self) -> Result<()> {
         Ok(())
     }

@@ -195,6 +195,10 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns up to `limit` keys that have expired by `now_ms`, with their versions, oldest first.
     fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>>;
 
+    /// Returns up to `limit` entries of the expiry index that follow `after`. An entry is a big-endian
+    /// `u64` with the expiry time, and then the stored key. Any thread may call it.
+    fn expiry_entries(&self, after: &[u8], limit: usize) -> Result<Vec<Bytes>>;
+
     /// Returns the applied index and the totals of the users' keys at that index. In an engine that was
     /// opened with records, they are unknown until [`count_keys`](Self::count_keys) has finished.
     fn key_counts(&self) -> Option<(Index, KeyCounts)> {

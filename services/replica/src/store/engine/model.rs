@@ -113,6 +113,11 @@ fn compare(store: &Store, memory: &Memory) {
         };
         assert_eq!(expired(store), expired(memory), "at {now_ms}");
     }
+    let entries = memory.expiry_entries(b"", 100).unwrap();
+    assert_eq!(store.expiry_entries(b"", 100).unwrap(), entries);
+    for pair in entries.windows(2) {
+        assert_eq!(store.expiry_entries(&pair[0], 1).unwrap(), [pair[1].clone()]);
+    }
 }
 
 proptest! {

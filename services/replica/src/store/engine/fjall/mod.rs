@@ -338,6 +338,18 @@ impl Engine for Store {
         Ok(expired)
     }
 
+    fn expiry_entries(&self, after: &[u8], limit: usize) -> Result<Vec<Bytes>> {
+        let successor = Bytes::from([&[EXPIRY][..], after, &[0_u8][..]].concat());
+        let start = Ord::max(successor, self.expiry_bound.lock().clone());
+        let snapshot = self.snapshot_of(self.reader()?);
+        let mut entries = Vec::new();
+        for found in snapshot.range(start, Bytes::from(vec![EXPIRY + 1])).take(limit) {
+            let (index_key, _) = found?;
+            entries.push(index_key.slice(1..));
+        }
+        Ok(entries)
+    }
+
     fn key_counts(&self) -> Option<(Index, KeyCounts)> {
         self.current_counts()
     }
