@@ -20,7 +20,8 @@ const MAX_TOKEN_BYTES: usize = 256;
 /// Anonymous requests cause reads. With [`READ_DELAY`], this limits them to 80 per second.
 const MAX_READS: usize = 4;
 const READ_DELAY: Duration = Duration::from_millis(50);
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than the coordinator client's breaker stays open after an outage, and shorter than a CA waits.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Challenges {
     /// The latest challenge of each host that this gateway ordered.
@@ -89,9 +90,15 @@ impl Challenges {
             return Some(response);
         }
         let read = async {
-            let _permit = self.reads.acquire().await;
-            tokio::time::sleep(READ_DELAY).await;
-            etcd.get(key.as_bytes()).await
+            loop {
+                let _permit = self.reads.acquire().await;
+                tokio::time::sleep(READ_DELAY).await;
+                match etcd.get(key.as_bytes()).await {
+                    // One wrong response invalidates the order.
+                    Err(error) if error.is_transient() => (),
+                    result => return result,
+                }
+            }
         };
         match tokio::time::timeout(READ_TIMEOUT, read).await {
             Ok(Ok(stored)) => stored.map(|stored| stored.value),

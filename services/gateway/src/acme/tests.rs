@@ -9,6 +9,9 @@ use chassis::clock::Clock;
 use client::credentials::FileWatcher;
 use client::etcd::Etcd;
 use http::StatusCode;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use rcgen::{CertificateParams, KeyPair};
 use telemetry::metrics::Registry;
 use tempfile::TempDir;
@@ -47,12 +50,20 @@ impl Fixture {
         let directory = format!("http://{}/dir", listener.local_addr().unwrap());
         let requests = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&requests);
-        let router = axum::Router::new().fallback(move || {
+        let reject = service_fn(move |_| {
             counter.fetch_add(1, SeqCst);
-            std::future::ready((StatusCode::TOO_MANY_REQUESTS, [("retry-after", "600")], ""))
+            let response = http::Response::builder().status(StatusCode::TOO_MANY_REQUESTS);
+            std::future::ready(response.header("retry-after", "600").body(String::new()))
         });
         tasks.tracker.spawn_until("ca", tasks.stop.clone(), async move {
-            axum::serve(listener, router).await.unwrap();
+            loop {
+                let (socket, _) = listener.accept().await.unwrap();
+                let connection = http1::Builder::new()
+                    .keep_alive(false)
+                    .serve_connection(TokioIo::new(socket), reject.clone());
+                // A gateway that stops may close its connection at any time.
+                let _ = connection.await;
+            }
         });
         let coordinator = FakeEtcd::start().await;
         let files = tempfile::tempdir().unwrap();
@@ -269,4 +280,19 @@ async fn any_gateway_responds_to_challenge() {
     assert_eq!(other.challenge_response(token).await.unwrap(), "token.thumbprint");
     assert_eq!(other.challenge_response("unknown").await, None);
     assert_eq!(Acme::challenge_token("/.well-known/acme-challenge/../token"), None);
+}
+
+#[tokio::test]
+async fn challenge_is_served_right_after_coordinator_outage() {
+    let fixture = Fixture::new().await;
+    let etcd = fixture.etcd();
+    let other = challenges::Challenges::new(Some(etcd.clone()), fixture.tasks.clone());
+    fixture.coordinator.put("quartet/acme/challenges/token", "token.thumbprint");
+    fixture.coordinator.set_available(false);
+    // These failures open the client's breaker.
+    for _ in 0..10 {
+        assert!(etcd.get(b"key").await.is_err());
+    }
+    fixture.coordinator.set_available(true);
+    assert_eq!(other.response("token").await.unwrap(), "token.thumbprint");
 }
