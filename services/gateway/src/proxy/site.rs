@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use axum::extract::Request;
-use axum::response::{IntoResponse as _, Response};
+use api::problem::Code;
 use chassis::fast_path::ResponseFuture;
-use http::StatusCode;
-use http::header::LOCATION;
+use chassis::problem::Problem;
+use chassis::proxy::{Body, respond};
+use http::header::{CONTENT_TYPE, LOCATION};
 use http::uri::Authority;
+use http::{HeaderValue, Request, Response, StatusCode};
 
 use super::application;
 use super::built_in::is_read;
@@ -24,7 +25,7 @@ pub(crate) struct SiteHandler {
 }
 
 impl SiteHandler {
-    pub(crate) fn matches(&self, request: &Request) -> bool {
+    pub(crate) fn matches(&self, request: &Request<Body>) -> bool {
         if self.sites.is_empty() {
             return false;
         }
@@ -33,25 +34,25 @@ impl SiteHandler {
         challenge_token(request).is_some() || (!is_https && self.sites.requires_https(request))
     }
 
-    pub(crate) fn handle(&self, request: Request) -> ResponseFuture {
+    pub(crate) fn handle(&self, request: Request<Body>) -> ResponseFuture {
         let Some(token) = challenge_token(&request).map(str::to_owned) else {
             return Box::pin(std::future::ready(self.redirect(&request)));
         };
         let Self { gateway, sites } = self.clone();
         Box::pin(async move {
             match sites.acme.challenge_response(&token).await {
-                Some(body) => body.into_response(),
+                Some(body) => plain_text(body),
                 // A route may lead to another ACME client.
                 None => application::handle(&gateway, request).await,
             }
         })
     }
 
-    fn redirect(&self, request: &Request) -> Response {
+    fn redirect(&self, request: &Request<Body>) -> Response<Body> {
         let uri = request.uri();
         let target = match target::host(uri, request.version(), request.headers()) {
             Ok(target) => target,
-            Err(error) => return invalid_target(error).into_response(),
+            Err(error) => return respond::<Body>(Err(invalid_target(error))),
         };
         let http_port =
             target.authority.and_then(|text| Authority::try_from(text.as_bytes()).ok()?.port_u16());
@@ -65,10 +66,23 @@ impl SiteHandler {
         if let Some(query) = uri.query() {
             location.extend(["?", query]);
         }
-        (StatusCode::PERMANENT_REDIRECT, [(LOCATION, location)]).into_response()
+        let response = Response::builder().status(StatusCode::PERMANENT_REDIRECT);
+        let response = response.header(LOCATION, location).body(Body::empty());
+        respond(
+            response
+                .map_err(|_| Problem::new(Code::InvalidRequest, "the request's URL is invalid")),
+        )
     }
 }
 
-fn challenge_token(request: &Request) -> Option<&str> {
+fn plain_text(text: String) -> Response<Body> {
+    let mut response = Response::new(Body::from(text));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}
+
+fn challenge_token(request: &Request<Body>) -> Option<&str> {
     Acme::challenge_token(request.uri().path()).filter(|_| is_read(request.method()))
 }

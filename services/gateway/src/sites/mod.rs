@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use api::gateway::RouteSource;
 use api::gateway::latest::{CertificateStatus, SiteSpec, SiteView};
 use arc_swap::ArcSwap;
-use axum::extract::Request;
 use chassis::clock::Clock;
+use chassis::proxy::Body;
 use chassis::virtual_hosts::VirtualHosts;
 use client::credentials::FileWatcher;
-use http::HeaderMap;
+use http::{HeaderMap, Request};
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
@@ -77,7 +77,7 @@ impl Sites {
         self.table.load_full()
     }
 
-    pub(crate) fn requires_https(&self, request: &Request) -> bool {
+    pub(crate) fn requires_https(&self, request: &Request<Body>) -> bool {
         host_of(request)
             .is_some_and(|host| site_settings::requires_https(&self.table.load().specs, &host))
     }
@@ -121,7 +121,7 @@ impl Sites {
     }
 }
 
-fn host_of(request: &Request) -> Option<String> {
+fn host_of(request: &Request<Body>) -> Option<String> {
     target::host(request.uri(), request.version(), request.headers()).ok()?.host
 }
 
@@ -144,7 +144,7 @@ impl VirtualHosts for Sites {
         files.get(server_name).or_else(wildcard).map(|certificate| certificate.current())
     }
 
-    fn response_headers(&self, request: &Request) -> Option<Arc<HeaderMap>> {
+    fn response_headers(&self, request: &Request<Body>) -> Option<Arc<HeaderMap>> {
         if self.is_empty() {
             return None;
         }
