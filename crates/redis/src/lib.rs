@@ -86,7 +86,7 @@ pub const MAX_VALUE_BYTES: usize = 4 << 20;
 pub const MAX_COLLECTION_BYTES: usize = 1 << 20;
 /// Maximum size of a request, and of the queued commands of a transaction.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
-/// Maximum size of the changes of one command, transaction or script, without element records.
+/// Maximum size of the changes of a write that cannot span log entries, without element records.
 const MAX_WRITE_BYTES: usize = 6 << 20;
 /// Like [`MAX_WRITE_BYTES`], with element records. The log accepts 16 MiB in one write.
 const MAX_ELEMENT_WRITE_BYTES: usize = 12 << 20;

@@ -159,7 +159,7 @@ impl ElementMap {
         limit: usize,
         pairs: &mut Vec<Pair>,
     ) -> Result<()> {
-        let mut collected = CollectedBytes::default();
+        let mut collected = CollectedBytes::within_budget(keyspace);
         elements.scan(keyspace, &start_of(position), limit, |subkey, stored| {
             let pair = Pair::decode(&subkey, stored)?;
             collected.add(pair.bytes())?;

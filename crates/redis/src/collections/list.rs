@@ -107,7 +107,7 @@ impl List {
         indexes: Range<usize>,
     ) -> Result<Vec<Bytes>> {
         let mut found = Vec::new();
-        let mut collected = CollectedBytes::default();
+        let mut collected = CollectedBytes::within_budget(keyspace);
         self.visit(keyspace, indexes, |element| {
             collected.add(element.len())?;
             found.push(element);
@@ -176,7 +176,7 @@ impl List {
         let mut unsearched = self.at_end(from, max_len);
         let mut search_len = FIRST_SEARCH_LEN;
         let mut found = Vec::new();
-        let mut collected = CollectedBytes::default();
+        let mut collected = CollectedBytes::within_budget(keyspace);
         while found.len() < limit && !unsearched.is_empty() {
             let searched = take_from_end(&mut unsearched, from, search_len);
             search_len = MAX_SEARCH_LEN.min(2 * search_len);

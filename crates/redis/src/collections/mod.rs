@@ -49,14 +49,24 @@ impl Type {
 
 /// Bounds the memory of the elements that one command collects.
 #[derive(Default)]
-pub(crate) struct CollectedBytes(usize);
+pub(crate) struct CollectedBytes {
+    bytes: usize,
+    /// It replaces the limit of a reply if it is higher.
+    budget_bytes: usize,
+}
 
 impl CollectedBytes {
+    /// For elements that a write may store or pass to its script, instead of replying with them.
+    pub(crate) fn within_budget(keyspace: &Keyspace<'_>) -> Self {
+        Self { bytes: 0, budget_bytes: keyspace.store.write_budget_bytes() }
+    }
+
     /// Counts one element of `len` bytes.
     pub(crate) fn add(&mut self, len: usize) -> Result<()> {
-        self.0 += len + ITEM_BYTES;
-        if self.0 > MAX_REPLY_BYTES {
-            return Err(Error::too_large("the reply", MAX_REPLY_BYTES));
+        self.bytes += len + ITEM_BYTES;
+        let max_bytes = self.budget_bytes.max(MAX_REPLY_BYTES);
+        if self.bytes > max_bytes {
+            return Err(Error::too_large("the reply", max_bytes));
         }
         Ok(())
     }

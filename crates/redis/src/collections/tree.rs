@@ -216,7 +216,7 @@ impl Tree {
     ) -> Result<(Vec<Item>, usize)> {
         let mut items = Vec::new();
         let mut first_position = None;
-        let mut collected = CollectedBytes::default();
+        let mut collected = CollectedBytes::within_budget(keyspace);
         self.visit(keyspace, &self.pages[&ROOT], 0, &positions, &mut |position, item| {
             collected.add(item.key.len() + item.value.len())?;
             first_position.get_or_insert(position);

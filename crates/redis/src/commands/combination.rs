@@ -130,7 +130,7 @@ impl Combination<'_> {
     pub(super) fn scores(mut self, keyspace: &mut Keyspace<'_>) -> Result<BTreeMap<Bytes, f64>> {
         let aggregate = self.aggregate;
         let mut scores = BTreeMap::new();
-        let mut collected = CollectedBytes::default();
+        let mut collected = CollectedBytes::within_budget(keyspace);
         self.visit(keyspace, |entries| {
             for Entry { member, score } in entries {
                 if let Some(total) = scores.get_mut(&member) {

@@ -94,7 +94,7 @@ fn hmget(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Re
     let [key] = arguments.take()?;
     let hash = Dictionary::open_hash(keyspace, key)?;
     let mut values = Vec::new();
-    let mut collected = CollectedBytes::default();
+    let mut collected = CollectedBytes::within_budget(keyspace);
     for field in arguments.rest() {
         let value = hash.get(keyspace, field)?;
         collected.add(value.as_ref().map_or(0, Bytes::len))?;

@@ -119,7 +119,7 @@ fn zrandmember(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Res
         }
     } else {
         let mut entries = Vec::new();
-        let mut collected = CollectedBytes::default();
+        let mut collected = CollectedBytes::within_budget(keyspace);
         for rank in random_ranks(resources, len, count, &selection) {
             for entry in set.range(keyspace, rank..rank + 1)? {
                 collected.add(entry.member.len())?;

@@ -56,7 +56,7 @@ fn remove_all(keyspace: &mut Keyspace<'_>) -> Result<Vec<(Bytes, Record)>> {
             let Some(record) = keyspace.remove(&name)? else { continue };
             bytes += record_bytes(Some(&record));
             if bytes > crate::MAX_WRITE_BYTES {
-                return Err(Error::too_large("the changes", crate::MAX_WRITE_BYTES));
+                keyspace.check_large_write(bytes, crate::MAX_WRITE_BYTES)?;
             }
             removed.push((name, record));
         }

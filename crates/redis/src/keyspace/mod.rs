@@ -23,7 +23,7 @@ pub(crate) use self::no_store::NoStore;
 pub use self::store::Store;
 use crate::access::Context;
 use crate::database::{OTHER_DATABASES, database_prefix};
-use crate::deadline::Deadline;
+use crate::deadline::{Deadline, needs_own_thread};
 use crate::error::{Error, Result, excerpt};
 use crate::pubsub::EventFlags;
 use crate::resources::Resources;
@@ -32,6 +32,8 @@ use crate::{MAX_ELEMENT_WRITE_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, MAX_WRITE_B
 
 /// A stored key starts with its key space, which does not count against [`MAX_KEY_BYTES`].
 const KEY_SPACE_BYTES: usize = 1;
+/// The memory of a change, besides its size in the log.
+const CHANGE_OVERHEAD_BYTES: usize = 64;
 
 /// Returns the size of the value and the content type.
 pub(crate) fn record_bytes(record: Option<&Record>) -> usize {
@@ -251,10 +253,36 @@ impl<'a> Keyspace<'a> {
         let all_bytes: usize = self.running.iter().map(|layer| layer.bytes).sum();
         let element_bytes: usize = self.running.iter().map(|layer| layer.element_bytes).sum();
         if all_bytes - element_bytes > MAX_WRITE_BYTES {
-            return Err(Error::too_large("the changes", MAX_WRITE_BYTES));
+            return self.check_large_write(all_bytes, MAX_WRITE_BYTES);
         }
         if all_bytes > MAX_ELEMENT_WRITE_BYTES {
-            return Err(Error::too_large("the changes", MAX_ELEMENT_WRITE_BYTES));
+            return self.check_large_write(all_bytes, MAX_ELEMENT_WRITE_BYTES);
+        }
+        Ok(())
+    }
+
+    /// Fails unless the running write may change `bytes`, which exceed `entry_limit`, a limit of one
+    /// log entry.
+    pub(crate) fn check_large_write(&self, bytes: usize, entry_limit: usize) -> Result<()> {
+        let budget = self.store.write_budget_bytes();
+        if budget > entry_limit && self.deadline.as_ref().is_some_and(Deadline::is_provisional) {
+            return Err(needs_own_thread());
+        }
+        if budget <= entry_limit || !self.store.has_own_thread() {
+            return Err(Error::too_large("the changes", entry_limit));
+        }
+        if !self.store.supports_spanning_writes() {
+            return Err(Error::fatal(format_args!(
+                "ERR the changes would exceed {entry_limit} bytes; nothing was changed (upgrade \
+                 every node of the group to raise this limit)"
+            )));
+        }
+        let count: usize = self.running.iter().map(|layer| layer.changes.len()).sum();
+        if bytes + count * CHANGE_OVERHEAD_BYTES > budget {
+            return Err(Error::fatal(format_args!(
+                "ERR the changes would exceed {budget} bytes; nothing was changed (see \
+                 limits.max_buffered_bytes)"
+            )));
         }
         Ok(())
     }

@@ -91,6 +91,19 @@ pub trait Store {
         false
     }
 
+    /// Returns the memory that a long write may use, or 0 if the fixed limits apply. This item is
+    /// internal to Quartet.
+    #[doc(hidden)]
+    fn write_budget_bytes(&self) -> usize {
+        0
+    }
+
+    /// Returns whether every node can read a write that spans log entries. This item is internal to Quartet.
+    #[doc(hidden)]
+    fn supports_spanning_writes(&self) -> bool {
+        false
+    }
+
     /// Returns the position of the newest entry that reads see, if the store has a log. A record that
     /// is written later has a higher version.
     fn position(&self) -> Option<Position> {

@@ -16,7 +16,8 @@ use crate::resources::Clock;
 
 /// Maximum size of a script. Compiling cannot be interrupted, and its time can be quadratic.
 pub(super) const MAX_SCRIPT_BYTES: usize = 64 << 10;
-/// Maximum memory of an interpreter, including its compiled scripts and its garbage.
+/// Maximum memory of an interpreter, including its compiled scripts and its garbage. A script that
+/// runs as a long write may use the write budget instead.
 const MAX_MEMORY_BYTES: usize = 64 << 20;
 /// Maximum size of a string that a library builds outside the interpreter's memory.
 const MAX_BUFFER_BYTES: usize = MAX_MEMORY_BYTES / 2;
@@ -31,7 +32,10 @@ const LARGE_HEAP_BYTES: usize = 10 << 20;
 const LARGE_HEAP_INSTRUCTIONS_PER_CHECK: u32 = 4;
 
 pub(super) fn out_of_memory() -> Error {
-    Error::too_large("the memory of the script", MAX_MEMORY_BYTES)
+    Error::fatal(format_args!(
+        "ERR the memory of the script would exceed {MAX_MEMORY_BYTES} bytes, or \
+         limits.max_buffered_bytes if the script may write; nothing was changed"
+    ))
 }
 
 /// Fails if a library's result of this size is too large.
@@ -57,6 +61,8 @@ pub(super) struct Limits {
     has_large_heap: AtomicBool,
     /// The memory use at which the next full garbage collection is due.
     collect_at_bytes: AtomicUsize,
+    /// The memory that the running script may use beyond [`MAX_MEMORY_BYTES`].
+    extra_bytes: AtomicUsize,
 }
 
 impl Limits {
@@ -101,6 +107,10 @@ impl Limits {
             lua.set_memory_limit(
                 MAX_MEMORY_BYTES.min(lua.used_memory() + PROVISIONAL_MEMORY_BYTES),
             )?;
+        } else if keyspace.store.has_own_thread() {
+            let max_bytes = keyspace.store.write_budget_bytes().max(MAX_MEMORY_BYTES);
+            self.extra_bytes.store(max_bytes - MAX_MEMORY_BYTES, Relaxed);
+            lua.set_memory_limit(max_bytes)?;
         }
         let clock = Arc::clone(&keyspace.resources.clock);
         *self.timer.lock() = keyspace.deadline.clone().map(|deadline| Timer { clock, deadline });
@@ -110,6 +120,10 @@ impl Limits {
 
     pub(super) fn finish(self: &Arc<Self>, lua: &Lua) -> mlua::Result<()> {
         *self.timer.lock() = None;
+        // A collection allocates too, so it precedes a lower limit.
+        if self.extra_bytes.swap(0, Relaxed) > 0 && lua.used_memory() > IDLE_MEMORY_BYTES {
+            lua.gc_collect()?;
+        }
         lua.set_memory_limit(MAX_MEMORY_BYTES)?;
         if self.has_large_heap.swap(false, Relaxed) {
             self.set_hook(lua, INSTRUCTIONS_PER_CHECK)?;
@@ -150,7 +164,7 @@ impl Limits {
     /// has doubled. Garbage may therefore fill only a quarter of the free memory.
     fn schedule_collection(&self, lua: &Lua) {
         let used = lua.used_memory();
-        let free = MAX_MEMORY_BYTES.saturating_sub(used);
+        let free = (MAX_MEMORY_BYTES + self.extra_bytes.load(Relaxed)).saturating_sub(used);
         self.collect_at_bytes.store(used + free / 4, Relaxed);
     }
 }

@@ -13,7 +13,7 @@ use crate::config::{Role, Settings};
 use crate::log::{self, GROUP, Log, READ_BYTES};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
-use crate::store::engine::{Applied, DecodedEntry, Engine};
+use crate::store::engine::{Applied, Engine};
 use crate::store::overlay::Tail;
 
 const CORRUPT_STATE: &str = "the stored state is corrupt, and the log has been compacted too far to rebuild it. Keep this \
@@ -208,7 +208,8 @@ pub(crate) fn replay(
         }
         for entry in entries.iter().take_while(|entry| entry.position.index <= state.last) {
             check(entry, &head)?;
-            let decoded = DecodedEntry::decode(entry)
+            let decoded = tail
+                .decode(entry)
                 .map_err(|error| StartError::with_source("cannot read a log entry", error))?;
             tail.push(decoded, entry.command.len());
             epochs.push(entry.position);

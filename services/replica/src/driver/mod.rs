@@ -25,6 +25,7 @@ mod retention;
 mod roles;
 mod shared_entry;
 mod slots;
+mod spanning;
 mod turn;
 mod wait_queues;
 mod waiters;
@@ -383,11 +384,17 @@ impl Driver {
                 self.tokens.push_back((wal_token, token));
             }
             Effect::Append { token, entries }
-                if self.core.primary().is_some_and(|primary| primary.is_open()) =>
+                if self.core.is_primary() && entries.iter().any(log::parts::is_part) =>
+            {
+                self.log_parts(token, &entries).await?;
+            }
+            Effect::Append { token, entries }
+                if self.core.primary().is_some_and(|primary| primary.is_open())
+                    && !self.is_log_inside_write() =>
             {
                 self.append(token, &entries)?
             }
-            // Neither a replica's entries nor the first entry of an epoch may be rejected.
+            // A replica's entries, and one that starts an epoch or abandons a write, cannot be rejected.
             Effect::Append { token, entries } => {
                 let wal_token = self.submit_when_ready(vec![log::append(&entries)], stop).await?;
                 if !self.core.is_primary() {
@@ -447,7 +454,7 @@ impl Driver {
 
     /// Decodes a logged entry and adds it to the tail.
     fn push_entry(&mut self, entry: &Entry) -> Result<()> {
-        let decoded = DecodedEntry::decode(entry)?;
+        let decoded = self.tail.decode(entry)?;
         if let Some(slots) = &mut self.slots {
             slots.record(&decoded);
         }
@@ -474,6 +481,10 @@ impl Driver {
     /// Records that the WAL has accepted `entries`.
     fn on_appended(&mut self, wal_token: storage::IoToken, token: IoToken, entries: &[Entry]) {
         self.tokens.push_back((wal_token, token));
+        self.advance_logged(entries);
+    }
+
+    fn advance_logged(&mut self, entries: &[Entry]) {
         if self.core.is_primary() {
             self.tail_cache.push(entries);
         }
@@ -488,7 +499,7 @@ impl Driver {
     /// batches larger and so cheaper. Meanwhile, readers find the entries in the overlay.
     fn send_apply_batch(&mut self) {
         self.is_batch_delayed = false;
-        let through = self.core.commit().min(self.core.durable());
+        let through = self.tail.parts.boundary(self.core.commit().min(self.core.durable()));
         if self.applied < self.sent || through <= self.sent {
             return;
         }
@@ -550,7 +561,8 @@ impl Driver {
             self.epochs = Arc::new(self.core.epochs().clone());
         }
         let durable = self.core.durable();
-        let commit = self.core.commit();
+        // Readers of committed entries must find each write complete or abandoned.
+        let commit = self.tail.parts.boundary(self.core.commit());
         let view = View {
             role: if self.core.is_primary() { Role::Primary } else { Role::Replica },
             slots: self.slots.as_mut().map(|slots| slots.visible(durable, commit)),

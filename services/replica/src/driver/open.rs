@@ -210,7 +210,7 @@ fn replay_reader(
     log: Log,
 ) -> impl Fn(Index, Index) -> Result<Vec<Arc<DecodedEntry>>, Box<dyn std::error::Error>> + Send {
     move |after, through| {
-        let entries = log.read(after.next(), READ_BYTES)?;
+        let entries = log.read_joined(after.next(), READ_BYTES)?;
         let entries = entries.iter().take_while(|entry| entry.position.index <= through);
         entries.map(|entry| Ok(Arc::new(DecodedEntry::decode(entry)?))).collect()
     }

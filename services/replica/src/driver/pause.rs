@@ -115,9 +115,7 @@ impl Driver {
             visible: self.core.head().position,
             ..View::empty(Arc::clone(&self.engine))
         };
-        *self.pause_status.lock() = PauseStatus::Active;
-        let guard =
-            StatusGuard { status: Arc::clone(&self.pause_status), clock: self.clock.clone() };
+        let guard = self.report_pause();
         let (resume, write) = oneshot::channel();
         if request.send(Ok(PausedWrites { view, now_ms, resume })).is_ok() {
             let deadline = self.clock.now() + self.config.redis.command_timeout() + PAUSE_MARGIN;
@@ -125,10 +123,20 @@ impl Driver {
         }
     }
 
+    /// Makes queued writes wait beyond their deadline.
+    pub(super) fn report_pause(&self) -> StatusGuard {
+        *self.pause_status.lock() = PauseStatus::Active;
+        StatusGuard { status: Arc::clone(&self.pause_status), clock: self.clock.clone() }
+    }
+
     /// Evaluates the write that ends the pause, if it has arrived.
     pub(super) fn end_pause(&mut self) -> Result<()> {
         match std::mem::take(&mut self.pause) {
-            Pause::Ending(write) => return self.propose(*write, self.time.now_ms()),
+            Pause::Ending(write) => {
+                self.turn.may_span_entries = true;
+                self.propose(*write, self.time.now_ms())?;
+                self.turn.may_span_entries = false;
+            }
             other => self.pause = other,
         }
         Ok(())

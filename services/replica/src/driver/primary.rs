@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use super::appended::Appended;
 use super::{Core, Driver, JoinContext, Proposal, Result, StreamSession};
 use crate::config::Settings;
-use crate::log;
 use crate::log::annotation::Annotation;
+use crate::log::{self, parts};
 use crate::store::engine::DecodedEntry;
 use crate::store::idempotency::{self, RecordedOutcome};
 use crate::view::{RoleState, position_at};
@@ -402,7 +402,20 @@ impl Driver {
         let Some(primary) = primary else { return Err(Refused::Full) };
         let annotation =
             Annotation { unix_ms: self.clock.unix_ms(), deletion: self.turn.deletion.take() };
-        let encoded = annotation.encode_after(&command);
+        let mut encoded = annotation.encode_after(&command);
+        if self.turn.may_span_entries && encoded.len() > parts::SPLIT_ABOVE_BYTES {
+            let mut payloads = parts::split(&encoded, annotation);
+            encoded = payloads.pop().expect("a large command has parts");
+            // The core refuses either the first part or none.
+            for payload in payloads {
+                let index = primary.append(payload.clone())?.index;
+                let no_op =
+                    DecodedEntry { head: primary.head(), mutations: Vec::new(), check: None };
+                self.tail.parts.record(index, &payload);
+                self.tail.push(no_op, payload.len());
+                self.as_primary.unlogged_bytes += payload.len();
+            }
+        }
         let bytes = encoded.len();
         let position = primary.append(encoded)?;
         let decoded = DecodedEntry {
@@ -444,15 +457,20 @@ impl Driver {
             Err(SubmitError::DiskFull) => LogRejection::DiskFull,
             Err(error) => return Err(error.into()),
         };
+        self.reject_unlogged(failure);
+        Ok(())
+    }
+
+    /// Removes the entries that the WAL has not accepted, and fails their writes.
+    pub(super) fn reject_unlogged(&mut self, failure: LogRejection) {
         let logged = self.logged;
-        let Some(primary) = self.core.primary() else { return Ok(()) };
+        let Some(primary) = self.core.primary() else { return };
         for ticket in primary.roll_back(logged) {
             self.as_primary.queue_reply(ticket, AckOutcome::Rejected(failure));
         }
         self.truncate_tail(logged.index());
         // The rejected entries may have removed elements, which are now back.
         self.waiters.wake_all();
-        Ok(())
     }
 
     pub(super) fn join(&mut self, hello: &Hello) -> Result<JoinContext, JoinRefusal> {

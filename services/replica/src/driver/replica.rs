@@ -240,7 +240,7 @@ impl Driver {
     /// a further message from the primary. On a full disk, it may need the deletes that are still to come.
     pub(super) fn is_backlogged(&self) -> bool {
         self.tail.memory_bytes() / 2 >= self.config.store.max_tail_bytes
-            && self.applied < self.core.commit()
+            && self.applied < self.tail.parts.boundary(self.core.commit())
             && !self.disk.is_low()
             && !self.is_unrecoverable
     }

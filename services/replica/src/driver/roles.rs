@@ -227,7 +227,7 @@ impl Driver {
     ) -> Result<()> {
         let mut next = common.next();
         loop {
-            let entries = match self.log.read(next, READ_BYTES) {
+            let entries = match self.log.read_joined(next, READ_BYTES) {
                 Ok(entries) => entries,
                 Err(error) => {
                     tracing::error!(

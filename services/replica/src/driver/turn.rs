@@ -22,6 +22,8 @@ pub(super) struct Turn {
     pub(super) entry: SharedEntry,
     /// The operation that the next entry starts.
     pub(super) deletion: Option<Deletion>,
+    /// The current write ends a pause.
+    pub(super) may_span_entries: bool,
     groups: Vec<AckGroup>,
 }
 

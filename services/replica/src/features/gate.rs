@@ -35,6 +35,8 @@ struct Peers {
     outdated_followers: BTreeMap<String, u32>,
     /// Those of each other member, according to its latest report.
     reported_followers: BTreeMap<String, Vec<String>>,
+    /// The rounds for which a follower of this node that cannot read parts still counts.
+    rounds_without_parts: u32,
 }
 
 impl Peers {
@@ -60,6 +62,7 @@ impl FeatureGate {
             members,
             outdated_followers: BTreeMap::new(),
             reported_followers: BTreeMap::new(),
+            rounds_without_parts: 0,
         };
         let has_outdated_peer = peers.outdated().next().is_some().into();
         Self(Arc::new(Shared { marker, has_outdated_peer, peers: Mutex::new(peers) }))
@@ -68,6 +71,14 @@ impl FeatureGate {
     /// Returns whether this node, as the primary, may log element records.
     pub(crate) fn allows_elements(&self) -> bool {
         self.is_in_use() || !self.0.has_outdated_peer.load(Relaxed)
+    }
+
+    /// Returns whether this node, as the primary, may log a write that spans entries.
+    pub(crate) fn allows_parts(&self) -> bool {
+        let peers = self.peers();
+        peers.rounds_without_parts == 0
+            && peers.outdated().next().is_none()
+            && peers.members.values().flatten().all(|level| level.supports_parts())
     }
 
     /// Returns whether this node has held element records.
@@ -83,6 +94,9 @@ impl FeatureGate {
     /// Records the level that a member or a follower has announced itself.
     pub(crate) fn observe(&self, node: &str, level: FeatureLevel) {
         self.update(|peers| {
+            if !level.supports_parts() && !peers.members.contains_key(node) {
+                peers.rounds_without_parts = FOLLOWER_ROUNDS;
+            }
             if let Some(known) = peers.members.get_mut(node) {
                 *known = Some(level);
             } else if level.supports_elements() {
@@ -118,6 +132,7 @@ impl FeatureGate {
     /// Forgets the followers that have sent no request for [`FOLLOWER_ROUNDS`].
     pub(crate) fn end_round(&self) {
         self.update(|peers| {
+            peers.rounds_without_parts = peers.rounds_without_parts.saturating_sub(1);
             peers.outdated_followers.retain(|_, rounds| {
                 *rounds += 1;
                 *rounds < FOLLOWER_ROUNDS

@@ -30,7 +30,13 @@ impl FeatureLevel {
     pub(crate) const RELEASE_0_2: Self = Self(1);
     /// Adds the element records of large collections and streams.
     pub(crate) const RELEASE_0_3: Self = Self(2);
-    pub(crate) const CURRENT: Self = Self::RELEASE_0_3;
+    /// Adds writes that [span log entries](crate::log::parts).
+    const PARTS: Self = Self(3);
+    pub(crate) const CURRENT: Self = Self::PARTS;
+
+    pub(crate) fn supports_parts(self) -> bool {
+        self >= Self::PARTS
+    }
 
     pub(crate) fn supports_elements(self) -> bool {
         self >= Self::RELEASE_0_3

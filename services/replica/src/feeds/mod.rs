@@ -24,7 +24,7 @@ use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::shared_events::{MIN_SHARED_BYTES, SharedEvents};
-use crate::log::Log;
+use crate::log::{Log, parts};
 use crate::view::View;
 
 /// Size of one read from the log.
@@ -129,7 +129,7 @@ impl FeedDispatcher {
     /// unreadable.
     pub(crate) async fn read(&self, next: Index, commit: Index) -> Option<Vec<Entry>> {
         let mut entries = match self.0.log.cached(next, READ_BYTES) {
-            Some(entries) if !entries.is_empty() => entries,
+            Some(entries) if !entries.is_empty() && !entries.iter().any(parts::is_part) => entries,
             Some(_) | None => self.read_from_disk(next).await?,
         };
         entries.retain(|entry| entry.position.index <= commit);
@@ -142,7 +142,7 @@ impl FeedDispatcher {
         let shared = Arc::clone(&self.0);
         let read = async move {
             let _permit = shared.reads.acquire().await.ok()?;
-            shared.log.fetch(next, READ_BYTES).await.ok()
+            shared.log.fetch_joined(next, READ_BYTES).await.ok()
         };
         runtime::spawn("read_feed", read).await.ok()?
     }

@@ -46,6 +46,8 @@ use crate::view::{View, position_at};
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of the changed elements of large collections in one event.
 const MAX_EVENT_ELEMENT_BYTES: usize = 6 << 20;
+/// The event of a larger write may have to be split. A REST batch is smaller.
+const MAX_UNSPLIT_WRITE_BYTES: usize = 7 << 20;
 
 pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(CHANGES, get(changes))
@@ -78,7 +80,7 @@ pub(super) struct ChangesQuery {
 /// A change of a large Redis collection or of a stream is a `put` whose `collection` has the
 /// changed elements. For a collection of up to 1 MiB, it also has the whole value. If the node no
 /// longer has the value of that moment, it sends a later one, whose position is in `value_position`.
-/// An event that such values enlarge beyond 15 MiB is split. Each part but the last has `more` and no ID.
+/// An event of more than 15 MiB is split. Each part but the last has `more` and no ID.
 ///
 /// After a 409 or 410, load the snapshot named in the error's `snapshot` field and resume from the
 /// `position` in its first line.
@@ -297,10 +299,14 @@ impl ChangeFeed {
             let Some(event) = self.format().event(&entry) else { continue };
             if self.sends_values && event.changes.iter().any(lacks_value) {
                 let collections = self.values.advance(&entry);
-                self.unfinished = Some(CollectionEvent::new(event, collections));
+                self.unfinished = Some(CollectionEvent::new(event, Some(collections)));
                 return;
             }
             self.values.skip(&entry);
+            if entry.command.len() > MAX_UNSPLIT_WRITE_BYTES {
+                self.unfinished = Some(CollectionEvent::new(event, None));
+                return;
+            }
             let chunk = if entry.command.len() < MIN_SHARED_BYTES {
                 encode(&event).into()
             } else {
@@ -321,7 +327,7 @@ impl ChangeFeed {
 
     /// Returns the event of a large entry, if one feed can encode it for all.
     fn shared_event(&self, entry: &Entry) -> Option<Bytes> {
-        if entry.command.len() < MIN_SHARED_BYTES {
+        if !(MIN_SHARED_BYTES..=MAX_UNSPLIT_WRITE_BYTES).contains(&entry.command.len()) {
             return None;
         }
         let format = self.format();

@@ -33,13 +33,14 @@ pub(super) fn lacks_value(change: &KeyChange) -> bool {
 pub(super) struct CollectionEvent {
     position: Position,
     changes: std::vec::IntoIter<KeyChange>,
-    collections: EntryCollections,
+    /// `None` if the event gets no values of collections.
+    collections: Option<EntryCollections>,
     /// The changes of the next part in JSON, separated by commas.
     encoded: String,
 }
 
 impl CollectionEvent {
-    pub(super) fn new(event: KeyChangeEvent, collections: EntryCollections) -> Self {
+    pub(super) fn new(event: KeyChangeEvent, collections: Option<EntryCollections>) -> Self {
         let changes = event.changes.into_iter();
         Self { position: event.position, changes, collections, encoded: String::new() }
     }
@@ -79,9 +80,9 @@ impl CollectionEvent {
     ) -> Result<FeedChange, ValueError> {
         let mut value_position = None;
         if lacks_value(&change)
+            && let Some(collections) = &mut self.collections
             && let Some(key) = percent_decode(&change.change.key)
-            && let Some(record) =
-                values.value(&mut self.collections, &Space::User.key(&key)).await?
+            && let Some(record) = values.value(collections, &Space::User.key(&key)).await?
         {
             let put = &mut change.change;
             (put.value, put.value_base64) = text_or_base64(&record.value);

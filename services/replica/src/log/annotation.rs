@@ -40,6 +40,9 @@ impl Annotation {
     /// Returns the annotation of an encoded command. The first entry of an epoch has none, and neither has
     /// an entry of a release before 0.3.0.
     pub(crate) fn of(encoded: &[u8]) -> Option<Self> {
+        if let Some(annotation) = super::parts::encoded_annotation(encoded) {
+            return postcard::from_bytes(annotation).ok();
+        }
         let (_format, body) = encoded.split_first()?;
         let (_command, rest) = postcard::take_from_bytes::<Command>(body).ok()?;
         postcard::from_bytes(rest).ok()

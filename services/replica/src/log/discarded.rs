@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::BytesMut;
 use replication::{Entry, Hash, Position, discarded, wire};
 
 /// Size at which a new file is started.
@@ -140,12 +139,20 @@ struct FileContents {
     intact_bytes: u64,
 }
 
+/// Decodes the first frame. Unlike a peer's, it can have a whole write that has spanned log entries.
+fn split_entry(bytes: &[u8]) -> Option<(Entry, &[u8])> {
+    let (length, rest) = bytes.split_first_chunk::<4>()?;
+    let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    Some((postcard::from_bytes(frame).ok()?, rest))
+}
+
 fn load(path: &Path) -> io::Result<FileContents> {
     let bytes = std::fs::read(path)?;
-    let mut buffer = BytesMut::from(&bytes[..]);
+    let mut buffer = &bytes[..];
     let mut entries = Vec::new();
     let mut intact_bytes = 0;
-    while let Ok(Some(entry)) = wire::decode::<Entry>(&mut buffer) {
+    while let Some((entry, rest)) = split_entry(buffer) {
+        buffer = rest;
         entries.push(entry);
         intact_bytes = bytes.len() - buffer.len();
     }

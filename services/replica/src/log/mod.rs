@@ -4,6 +4,7 @@ pub(crate) mod annotation;
 pub(crate) mod discarded;
 pub(crate) mod growth_file;
 pub(crate) mod lag_history;
+pub(crate) mod parts;
 pub(crate) mod pins;
 pub(crate) mod tail_cache;
 
@@ -12,6 +13,7 @@ use std::time::Duration;
 use replication::{Entry, Epoch, Hash, Head, Index, Position};
 use storage::{FileSystem as _, RealFileSystem, Wal, Write};
 
+use self::parts::LeadingParts;
 use crate::blocking;
 
 /// The WAL group of this process's only log.
@@ -91,6 +93,53 @@ impl Log {
             tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
         }
         read().await
+    }
+
+    /// Like [`Self::read`], for a reader that decodes the commands. A write that spans entries appears
+    /// once, at its last position, and only if the log has all of it.
+    pub(crate) fn read_joined(
+        &self,
+        from: Index,
+        max_bytes: usize,
+    ) -> Result<Vec<Entry>, LogError> {
+        self.join(self.read(from, max_bytes)?)
+    }
+
+    /// Like [`Self::read_joined`], but on a blocking thread if necessary.
+    pub(crate) async fn fetch_joined(
+        &self,
+        from: Index,
+        max_bytes: usize,
+    ) -> Result<Vec<Entry>, LogError> {
+        let entries = self.fetch(from, max_bytes).await?;
+        if !entries.iter().any(parts::is_part) {
+            return Ok(entries);
+        }
+        let log = self.clone();
+        blocking::run("join_log_parts", move || log.join(entries)).await
+    }
+
+    /// Returns the entries before the first part. If there are none, returns the entry that completes
+    /// or abandons the write of that part.
+    fn join(&self, mut entries: Vec<Entry>) -> Result<Vec<Entry>, LogError> {
+        let Some(offset) = entries.iter().position(parts::is_part) else { return Ok(entries) };
+        if offset > 0 {
+            entries.truncate(offset);
+            return Ok(entries);
+        }
+        let mut next = parts::first_index(&entries[0]);
+        let mut leading = LeadingParts::default();
+        while !entries.is_empty() {
+            entries = self.read(next, READ_BYTES)?;
+            for entry in &entries {
+                let resolved = leading.advance(entry);
+                if !leading.contains(entry.position.index) {
+                    return Ok(vec![resolved]);
+                }
+                next = entry.position.index.next();
+            }
+        }
+        Ok(Vec::new())
     }
 
     /// Returns the history hash at `index`. `applied` is the engine's head, whose entry may have

@@ -203,6 +203,10 @@ fn changed(
     slots: &SlotSet,
     origin: Origin,
 ) -> Result<Option<Vec<Mutation>>, UnknownCommand> {
+    // Only a member that still serves Redis clients logs parts. The copy restarts after them.
+    if crate::log::parts::is_part(entry) {
+        return Ok(None);
+    }
     let command = Command::decode(entry.position, &entry.command)?;
     if matches!(command, Command::Move { .. }) {
         // These records belong to slots that this group does not own.

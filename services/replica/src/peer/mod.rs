@@ -77,6 +77,8 @@ pub(crate) enum PeerError {
          streams of this group; upgrade it"
     )]
     OutdatedPeer,
+    #[error("the peer's release cannot replicate a write that spans log entries; upgrade it")]
+    PartsUnsupported,
     #[error("this node is quarantined and does not send snapshots")]
     Quarantined,
     #[error("the peer's snapshot does not belong to this node's history")]

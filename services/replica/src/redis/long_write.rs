@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mutex::Mutex;
 use redis::{Batch, Error, Output};
-use replication::command::Record;
+use replication::command::{Change, Record};
 use replication::{Index, Position};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout_at};
@@ -22,6 +23,17 @@ use crate::view::{Page, Range};
 use crate::write::{
     Action, Effects, PendingWrite, Placement, Procedure, State, Write, WriteError, WriteResponder,
 };
+
+/// The replication rate that the wait for a write's ack level allows for.
+const MIN_BYTES_PER_SECOND: usize = 1 << 20;
+
+/// A write that has been passed to the driver.
+struct Submitted {
+    charged: ChargedOutput,
+    pending: PendingWrite,
+    /// The size of its changes.
+    bytes: usize,
+}
 
 impl Server {
     /// Runs the command at the index `from`. It retries while the node rejects writes for a reason that
@@ -71,8 +83,9 @@ impl Server {
         let evaluated = crate::blocking::run("evaluate_long_write", move || {
             server.evaluate(paused, &batch, from)
         });
-        let (charged, pending) = evaluated.await?;
-        let deadline = self.replica.deadline_or_default(None);
+        let Submitted { charged, pending, bytes } = evaluated.await?;
+        let transfer_time = Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64);
+        let deadline = self.replica.deadline_or_default(None) + transfer_time;
         self.replica.acknowledged(pending, self.ack(), deadline).await?;
         Ok(charged.output)
     }
@@ -83,7 +96,7 @@ impl Server {
         paused: PausedWrites,
         batch: &Batch,
         from: usize,
-    ) -> Result<(ChargedOutput, PendingWrite), WriteError> {
+    ) -> Result<Submitted, WriteError> {
         let PausedWrites { view, now_ms, resume } = paused;
         let snapshot = Some(view.engine.snapshot()?);
         let mut state = PausedState {
@@ -98,6 +111,7 @@ impl Server {
             }
             result => result?,
         };
+        let bytes = effects.changes.iter().map(Change::size).sum();
         let evaluated =
             Evaluated { effects: Mutex::new(effects), touched_keys: state.touched_keys };
         let write = Write {
@@ -109,7 +123,7 @@ impl Server {
         };
         let (responder, pending) = WriteResponder::new();
         resume.send(Proposal::Write(write, responder)).map_err(|_| WriteError::Overloaded)?;
-        Ok((output, pending))
+        Ok(Submitted { charged: output, pending, bytes })
     }
 }
 

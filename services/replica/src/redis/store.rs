@@ -21,6 +21,9 @@ use crate::write::{Effects, State, WriteError};
 /// The size at which a page of element records ends.
 const PAGE_BYTES: usize = 256 << 10;
 
+/// Maximum size of one write, whatever the memory budget is.
+const MAX_LONG_WRITE_BYTES: u64 = 2 << 30;
+
 /// Adapts a [`State`]. A failure of the engine fails the whole run.
 pub(super) struct Store<'a> {
     pub(super) state: &'a mut dyn State,
@@ -35,6 +38,8 @@ pub(super) struct Store<'a> {
     /// The offset of the group time from the wall clock.
     pub(super) skew: Skew,
     pub(super) charge: Charge,
+    /// The size of the node's memory budget.
+    pub(super) budget_bytes: u64,
     pub(super) failure: Option<EngineError>,
     /// A command must not show what a failover can undo, even on a replica.
     pub(super) requires_commit: bool,
@@ -125,6 +130,14 @@ impl redis::Store for Store<'_> {
 
     fn has_own_thread(&self) -> bool {
         self.has_own_thread
+    }
+
+    fn write_budget_bytes(&self) -> usize {
+        if self.is_writable { self.budget_bytes.min(MAX_LONG_WRITE_BYTES) as usize } else { 0 }
+    }
+
+    fn supports_spanning_writes(&self) -> bool {
+        self.features.allows_parts()
     }
 
     fn moves_long_writes(&self) -> bool {

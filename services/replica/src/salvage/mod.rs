@@ -19,6 +19,7 @@ use storage::{OfflineGroup, OfflineLog};
 
 use crate::config::Replication;
 use crate::log::GROUP;
+use crate::log::parts::{self, LeadingParts};
 use crate::restore::start_history;
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
@@ -152,6 +153,7 @@ fn replay(
     };
     let mut complete = applied;
     let mut next = applied.index.next();
+    let mut leading = LeadingParts::default();
     for index in log.indexes(from) {
         let Some(record) = log.read_unverified(index)? else { continue };
         lost.extend(missing(next, index));
@@ -161,7 +163,13 @@ fn replay(
             Ok(DecodedEntry::decode(&Entry::from_payload(position, &record.payload)?)?)
         };
         if log.is_intact(index) {
-            store.apply(&[Arc::new(decode()?)])?;
+            let entry = leading.advance(&Entry::from_payload(position, &record.payload)?);
+            if parts::is_part(&entry) {
+                let unless = if index > applied.index { "" } else { ", unless the state has it" };
+                lost.push(format!("the write with version {position}{unless}"));
+                continue;
+            }
+            store.apply(&[Arc::new(DecodedEntry::decode(&entry)?)])?;
             if index == complete.index.next() {
                 complete = position;
             }

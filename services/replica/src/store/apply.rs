@@ -37,6 +37,17 @@ pub(crate) fn limit_changes(batch: &mut Vec<Arc<DecodedEntry>>) {
     });
 }
 
+/// Returns whether the duration of `task` depends on the size of the log or of one large write, and so
+/// is no sign of a stall.
+fn may_take_long(task: &ApplyTask) -> bool {
+    let ApplyTask::Apply(batch) = task else { return matches!(task, ApplyTask::Rebuilt(_)) };
+    batch.iter().any(|entry| {
+        let records = entry.mutations.iter().filter_map(|(_, record)| record.as_ref());
+        let bytes: usize = records.map(|record| record.value.len()).sum();
+        entry.mutations.len() > BATCH_CHANGES || bytes > crate::log::parts::SPLIT_ABOVE_BYTES
+    })
+}
+
 pub(crate) enum ApplyTask {
     /// Consecutive, committed entries.
     Apply(Vec<Arc<DecodedEntry>>),
@@ -199,8 +210,7 @@ impl ApplyWorker {
                 self.through = if is_behind { self.through } else { at };
                 self.persisted = at;
             }
-            // The duration of a rebuild depends on the size of the log.
-            if !matches!(task, ApplyTask::Rebuilt(_)) {
+            if !may_take_long(&task) {
                 activity.0.store(number, Ordering::Relaxed);
             }
             let Some(result) = self.perform(&task) else { return };

@@ -11,10 +11,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use replication::command::{Mutation, Record};
-use replication::{Head, Index};
+use replication::command::{Mutation, Record, UnknownCommand};
+use replication::{Entry, Head, Index};
 
 use super::engine::DecodedEntry;
+use crate::log::parts::LeadingParts;
 
 /// Number of layers above which they are merged. The engine rarely lags that far.
 const LAYERS_MAX: usize = 8;
@@ -146,9 +147,17 @@ pub(crate) struct Tail {
     bytes: usize,
     /// The number of changes in all entries.
     changes: usize,
+    /// They stay until they are applied: after a truncation, a later primary can send the rest again.
+    pub(crate) parts: LeadingParts,
 }
 
 impl Tail {
+    /// Decodes the entry that the caller pushes next.
+    pub(crate) fn decode(&mut self, entry: &Entry) -> Result<DecodedEntry, UnknownCommand> {
+        self.parts.record(entry.position.index, &entry.command);
+        DecodedEntry::decode(&self.parts.resolve(entry))
+    }
+
     /// Appends an entry. `bytes` is its size in the log.
     pub(crate) fn push(&mut self, entry: DecodedEntry, bytes: usize) {
         self.bytes += bytes;
@@ -204,7 +213,7 @@ impl Tail {
         }
     }
 
-    /// Returns at most `limit` entries after `from`, up to and including `through`.
+    /// Returns at most `limit` entries after `from`, up to and including `through`, without leading parts.
     pub(crate) fn between(
         &self,
         from: Index,
@@ -214,11 +223,13 @@ impl Tail {
         let first = self.entries.partition_point(|(entry, _)| entry.head.index() <= from);
         let after = self.entries.partition_point(|(entry, _)| entry.head.index() <= through);
         let range = self.entries.range(first..after.max(first));
+        let range = range.filter(|(entry, _)| !self.parts.contains(entry.head.index()));
         range.take(limit).map(|(entry, _)| Arc::clone(entry)).collect()
     }
 
     /// Drops the entries that the engine has applied.
     pub(crate) fn applied(&mut self, through: Index) {
+        self.parts.retain(|index| index > through);
         self.seal_layer();
         while let Some((entry, bytes)) =
             self.entries.pop_front_if(|(entry, _)| entry.head.index() <= through)
@@ -239,6 +250,7 @@ impl Tail {
 
     /// Drops the entries after `last`.
     pub(crate) fn truncate(&mut self, last: Index) {
+        self.parts.retain(|index| index <= last);
         self.seal_layer();
         self.newest = HashMap::default();
         self.indexed = 0;

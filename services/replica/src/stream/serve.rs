@@ -17,6 +17,7 @@ use super::snapshot::SnapshotSender;
 use crate::config::STREAM_IDLE_TIMEOUT;
 use crate::driver::{Input, JoinContext, StreamSession};
 use crate::features::FeatureLevel;
+use crate::log::parts;
 use crate::peer::copy::CopyRequest;
 use crate::peer::{
     ByteStream, FRAME_BYTES, Frames, HANDSHAKE_TIMEOUT, PeerError, Process, Result, hash_at,
@@ -315,6 +316,12 @@ impl StreamServer {
     pub(super) async fn send(&self, message: &FromPrimary) -> Result<()> {
         // The entries or the snapshot were read before this check, and the marker precedes them.
         self.check_peer_level()?;
+        if let FromPrimary::Entries { entries, .. } = message
+            && !self.peer_level.supports_parts()
+            && entries.iter().any(parts::is_part)
+        {
+            return Err(PeerError::PartsUnsupported);
+        }
         let bytes = match message {
             FromPrimary::Entries { entries, .. } => entries.iter().map(size).sum(),
             _ => 0,

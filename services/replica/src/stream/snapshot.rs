@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::throttle::CopyThrottle;
 use crate::blocking;
 use crate::driver::Input;
+use crate::log::parts::SPLIT_ABOVE_BYTES;
 use crate::log::pins::RESUME_TIMEOUT;
 use crate::peer::copy::{CopyFrame, CopyRequest, ResumePoint};
 use crate::peer::{FRAME_BYTES, PeerError, Result};
@@ -163,16 +164,36 @@ impl<'a> SnapshotSender<'a> {
     async fn send_changes(&self, sent: &ResumePoint, through: Head) -> Result<()> {
         let mut at = sent.at;
         while at.index() < through.index() {
-            let mut entries = self.shared.log.fetch(at.index().next(), FRAME_BYTES).await?;
+            let mut entries = self.shared.log.fetch_joined(at.index().next(), FRAME_BYTES).await?;
             entries.retain(|entry| entry.position.index <= through.index());
+            let before = at;
             // If the entry is compacted, the receiver reconnects and starts a new copy.
             at = entries.last().ok_or(PeerError::Closed)?.head();
             let mut mutations = Vec::new();
+            let mut bytes = 0;
             for entry in &entries {
                 let decoded =
                     DecodedEntry::decode(entry).map_err(|error| PeerError::Broken(error.into()))?;
                 let changes = decoded.mutations.into_iter();
-                mutations.extend(changes.filter(|(key, _)| *key <= sent.last_key));
+                for (key, record) in changes.filter(|(key, _)| *key <= sent.last_key) {
+                    // One write can exceed a frame. Only its last frame advances the position, so a
+                    // resumed copy repeats all of it.
+                    if bytes > SPLIT_ABOVE_BYTES {
+                        let mutations = std::mem::take(&mut mutations);
+                        self.send_frame(wire::encode(&CopyFrame::Changes {
+                            mutations,
+                            at: before,
+                        }))
+                        .await?;
+                        bytes = 0;
+                    }
+                    bytes += size_of_val(&record) + key.len();
+                    if let Some(record) = &record {
+                        bytes += record.value.len()
+                            + record.content_type.as_ref().map_or(0, String::len);
+                    }
+                    mutations.push((key, record));
+                }
             }
             self.send_frame(wire::encode(&CopyFrame::Changes { mutations, at })).await?;
         }

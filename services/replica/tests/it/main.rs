@@ -47,6 +47,7 @@ mod redis_pubsub_group;
 mod redis_reads;
 mod redis_rest;
 mod redis_scripts;
+mod redis_spanning;
 mod redis_streams;
 mod redis_sweep;
 mod redis_time;

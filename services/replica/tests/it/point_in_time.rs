@@ -14,6 +14,7 @@ use testkit::eventually;
 use crate::cluster_fixture::Cluster;
 use crate::redis_client::prepare_cluster;
 use crate::redis_large::{await_used_bytes_below, contents, fill, fill_all, lead, prepare_group};
+use crate::redis_spanning::{ABSENT, PRESENT, WRITE};
 use crate::slots::{move_slots, prepared, settled, start};
 use crate::support::{http, send_until_ok};
 
@@ -309,4 +310,27 @@ async fn archive_needs_base_after_its_pin_yields_to_byte_limit() {
     source.run(0).await;
     eventually("the log is compacted", async || archive.needs_base(&source, 0).await).await;
     Archive::base(&source, 0).await.sync(&source, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_that_spans_entries_is_restored_entirely_or_not_at_all() {
+    let mut source = prepare_group(1).await;
+    source.launch().await;
+    let mut client = lead(&source, 0).await;
+    let mut archive = Archive::base(&source, 0).await;
+    let before_ms = archive.sync(&source, 0).await.to_string();
+    client.expect(&[(WRITE, ":1")]).await;
+    let after_ms = archive.sync(&source, 0).await.to_string();
+    let (epoch, last) = archive.checkpoint().position.split_once(':').unwrap();
+    let inside = format!("{epoch}:{}", last.parse::<u64>().unwrap() - 8);
+    for (target, expected) in [
+        (["--until-ms", &before_ms], ABSENT),
+        (["--until-position", &inside], ABSENT),
+        (["--until-ms", &after_ms], PRESENT),
+    ] {
+        let mut restored = prepare_group(1).await;
+        archive.restore(&restored.dir(0), &target).unwrap();
+        restored.launch().await;
+        lead(&restored, 0).await.expect(&[expected, ("SET later 1", "+OK")]).await;
+    }
 }

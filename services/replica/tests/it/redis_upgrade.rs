@@ -8,6 +8,7 @@ use testkit::eventually;
 use crate::cluster_fixture::Cluster;
 use crate::redis_client::RedisClient;
 use crate::redis_large::{fill, lead, start_group};
+use crate::redis_spanning::{ABSENT, PRESENT, WRITE};
 
 fn manifest(cluster: &Cluster, node: usize) -> Manifest {
     Manifest::load(&cluster.dir(node)).unwrap().unwrap()
@@ -59,7 +60,7 @@ async fn upgraded_group_waits_for_last_member_and_remembers_it() {
 
     cluster.run(2).await;
     eventually("the next primary has stored that all members are upgraded", async || {
-        manifest(&cluster, 1).attributes["member_levels"] == r#"{"replica-1":2,"replica-3":2}"#
+        manifest(&cluster, 1).attributes["member_levels"] == r#"{"replica-1":3,"replica-3":3}"#
     })
     .await;
     cluster.converged().await;
@@ -71,4 +72,23 @@ async fn upgraded_group_waits_for_last_member_and_remembers_it() {
     await_outdated_nodes(&cluster, 1, Value::Null).await;
     client.expect(&[("RPUSH list last", ":301"), ("LINDEX list 0", "$9 element-0")]).await;
     assert!(manifest(&cluster, 1).requires_release_0_3());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_spans_entries_only_after_last_member_is_upgraded() {
+    let (mut cluster, _) = start_group(3).await;
+    for node in 0..3 {
+        cluster.kill(node).await;
+    }
+    let mut stored = manifest(&cluster, 0);
+    stored.attributes.insert("member_levels".to_owned(), r#"{"replica-3":2}"#.to_owned());
+    stored.store(&cluster.dir(0)).unwrap();
+    cluster.run(0).await;
+    cluster.run(1).await;
+    let mut client = lead(&cluster, 0).await;
+    let error = "-ERR the changes would exceed 6291456 bytes; nothing was changed (upgrade";
+    client.expect(&[(WRITE, error), ABSENT]).await;
+    cluster.run(2).await;
+    assert_eq!(cluster.put(0, "joined?ack=all", "1").await.status, 200);
+    client.expect(&[(WRITE, ":1"), PRESENT]).await;
 }

@@ -8,6 +8,8 @@ use serde_json::json;
 use testkit::{Link, eventually};
 
 use crate::cluster_fixture::Cluster;
+use crate::redis_client::RedisClient;
+use crate::redis_spanning::WRITE;
 use crate::support::{http, metric, send, send_until_ok};
 
 const KEYS: u64 = 48;
@@ -208,4 +210,21 @@ async fn copy_limit_is_replicated_and_survives_restart() {
     send_until_ok(http().delete(cluster.url(1, LIMIT))).await;
     let limit = send(http().get(cluster.url(0, LIMIT))).await.json();
     assert_eq!(limit["mib_per_second"], 64, "{limit}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resync_includes_write_that_spans_entries_during_transfer() {
+    let mut cluster = behind_compacted_log(|_| ()).await;
+    cluster.newer_settings = json!({ "redis": { "listen": ["127.0.0.1:0"] } });
+    cluster.kill(0).await;
+    cluster.run(0).await;
+    put(&cluster, 0, "first/0", 100).await;
+    cluster.dedicate_link(RECEIVER, 0, Link::Open).await;
+    cluster.run(RECEIVER).await;
+    write_until_received(&cluster, 0, STATE_BYTES / 6).await;
+    cluster.set_dedicated_links(RECEIVER, Link::Cut);
+    // Its keys precede those that the receiver has, so they arrive as changes.
+    RedisClient::of_node(&cluster, 0).await.expect(&[(WRITE, ":1")]).await;
+    cluster.set_dedicated_links(RECEIVER, Link::Open);
+    finish(&cluster, 0).await;
 }

@@ -12,6 +12,7 @@ use super::slots::SlotCopies;
 use super::{ArchiveError, Result};
 use crate::archiving::format::{ArchivedEntry, Content};
 use crate::driver::table_key;
+use crate::log::parts::LeadingParts;
 use crate::store::engine::Applied;
 
 /// The last write that a restore includes.
@@ -41,6 +42,7 @@ pub(super) struct GroupReplay {
     pub(super) phase: Phase,
     /// The time of the last replayed entry.
     pub(super) time_ms: u64,
+    pub(super) parts: LeadingParts,
 }
 
 impl GroupReplay {
@@ -111,7 +113,7 @@ impl GroupReplay {
                 self.phase = Phase::Reached;
                 break;
             }
-            let entry = self.applied.head.extend(epoch, command);
+            let entry = self.parts.advance(&self.applied.head.extend(epoch, command));
             let command = Command::decode(entry.position, &entry.command)?;
             let is_move = matches!(command, Command::Move { .. });
             for (key, mut record) in command.mutations(entry.position) {

@@ -24,6 +24,7 @@ use super::format::{Content, Cursor, GroupData, PART};
 use crate::config::restore_options::RestoreOptions;
 use crate::driver::claim_key;
 use crate::encoding::from_wire;
+use crate::log::parts::LeadingParts;
 use crate::restore::{RestoreError, Restored, group_dir};
 use crate::store::ancestors;
 use crate::store::engine::EngineError;
@@ -160,7 +161,8 @@ impl StoreReplay<'_> {
             engine = Some(GroupEngine::create(dir, &name)?);
         }
         let phase = Phase::Loading(0);
-        self.groups.push(GroupReplay { name, engine, slots, applied, phase, time_ms: 0 });
+        let parts = LeadingParts::default();
+        self.groups.push(GroupReplay { name, engine, slots, applied, phase, time_ms: 0, parts });
         Ok(())
     }
 
