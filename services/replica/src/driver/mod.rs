@@ -377,6 +377,11 @@ impl Driver {
     }
 
     async fn perform(&mut self, effect: Effect, stop: &CancellationToken) -> Result<()> {
+        if let Effect::Append { entries, .. } = &effect
+            && entries.iter().any(log::parts::is_part)
+        {
+            self.element_marker.set_parts();
+        }
         match effect {
             Effect::KeepEpoch { token, epoch } => {
                 let write = log::hard_state(epoch, self.core.commit(), self.core.is_primary());

@@ -1,4 +1,4 @@
-//! The record that a data directory has held element records.
+//! The record that a data directory has held data that older releases would misread.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,6 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use chassis::problem::chain;
 use mutex::{Mutex, MutexGuard};
 use storage::data_dir::{DataDirError, Manifest};
+
+/// Follows the node name in the manifest once the log has had a [part](crate::log::parts). Release
+/// 0.3.0 ignores unknown attributes, but rejects another node's directory and prints the name.
+const PARTS_SUFFIX: &str = " (requires release 0.4.0 or later)";
 
 /// Set once this node has a log entry or a state with element records, and never cleared. On disk it
 /// is the version of the manifest, which makes older releases reject the directory. Clones share it.
@@ -17,6 +21,9 @@ pub(crate) struct ElementMarker(Arc<Shared>);
 struct Shared {
     dir: PathBuf,
     is_set: AtomicBool,
+    has_parts: AtomicBool,
+    /// The manifest on disk has [`PARTS_SUFFIX`].
+    is_suffix_stored: AtomicBool,
     /// Serializes the writes of the manifest, so that none lowers its version again.
     manifest_lock: Mutex<()>,
 }
@@ -24,7 +31,37 @@ struct Shared {
 impl ElementMarker {
     pub(crate) fn new(dir: PathBuf, manifest: &Manifest) -> Self {
         let is_set = manifest.requires_release_0_3().into();
-        Self(Arc::new(Shared { dir, is_set, manifest_lock: Mutex::default() }))
+        let has_parts = manifest.node.ends_with(PARTS_SUFFIX);
+        Self(Arc::new(Shared {
+            dir,
+            is_set,
+            has_parts: has_parts.into(),
+            is_suffix_stored: has_parts.into(),
+            manifest_lock: Mutex::default(),
+        }))
+    }
+
+    /// Returns the node name of a stored manifest.
+    pub(crate) fn node_of(manifest: &Manifest) -> String {
+        manifest.node.trim_end_matches(PARTS_SUFFIX).to_owned()
+    }
+
+    /// Like [`Self::set`], for a log that is about to get a part.
+    pub(crate) fn set_parts(&self) {
+        if self.0.has_parts.swap(true, SeqCst) {
+            return;
+        }
+        tracing::info!(
+            "a write spans log entries; releases before 0.4.0 can no longer open this data directory"
+        );
+        if let Err(error) = self.update_manifest() {
+            tracing::warn!(error = chain(&error), "cannot update the manifest");
+        }
+    }
+
+    /// Returns whether the manifest does not record [`Self::set_parts`] yet.
+    pub(crate) fn has_unrecorded_parts(&self) -> bool {
+        self.0.has_parts.load(SeqCst) && !self.0.is_suffix_stored.load(SeqCst)
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -49,17 +86,29 @@ impl ElementMarker {
     /// Writes `manifest` durably, with the version that the marker requires.
     pub(crate) fn store(&self, manifest: &mut Manifest) -> Result<(), DataDirError> {
         let _writing = self.lock_manifest();
+        self.store_locked(manifest)
+    }
+
+    fn store_locked(&self, manifest: &mut Manifest) -> Result<(), DataDirError> {
         if self.is_set() {
             manifest.require_release_0_3();
         }
-        manifest.store(&self.0.dir)
+        // A manifest without an owner must stay adoptable.
+        if !self.0.has_parts.load(SeqCst) || manifest.node.is_empty() {
+            return manifest.store(&self.0.dir);
+        }
+        let mut marked = manifest.clone();
+        marked.node = Self::node_of(manifest);
+        marked.node.push_str(PARTS_SUFFIX);
+        marked.store(&self.0.dir)?;
+        self.0.is_suffix_stored.store(true, SeqCst);
+        Ok(())
     }
 
     fn update_manifest(&self) -> Result<(), DataDirError> {
         let _writing = self.lock_manifest();
         let Some(mut manifest) = Manifest::load(&self.0.dir)? else { return Ok(()) };
-        manifest.require_release_0_3();
-        manifest.store(&self.0.dir)
+        self.store_locked(&mut manifest)
     }
 
     fn lock_manifest(&self) -> MutexGuard<'_, ()> {

@@ -8,6 +8,7 @@
 //! **Invariant:** no entry between the position of a parked feed and that of the dispatcher changes
 //! a key with the feed's prefix.
 
+mod join_limit;
 mod shared_events;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use telemetry::metrics::{Counter, Registry};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
+use self::join_limit::JoinLimit;
 pub(crate) use self::shared_events::{MIN_SHARED_BYTES, SharedEvents};
 use crate::log::{Log, parts};
 use crate::view::View;
@@ -64,6 +66,7 @@ struct Shared {
     parked: Mutex<ParkedFeeds>,
     first_parked: Notify,
     reads: Semaphore,
+    join_limit: JoinLimit,
     events: SharedEvents,
     entries_read: Counter,
 }
@@ -116,6 +119,7 @@ impl FeedDispatcher {
             parked: Mutex::default(),
             first_parked: Notify::new(),
             reads: Semaphore::new(MAX_READS),
+            join_limit: JoinLimit::new(),
             events: SharedEvents::default(),
             entries_read,
         }))
@@ -125,14 +129,32 @@ impl FeedDispatcher {
         &self.0.events
     }
 
+    pub(crate) fn join_limit(&self) -> &JoinLimit {
+        &self.0.join_limit
+    }
+
+    /// Returns the index at which the write of the entry at `index` starts.
+    pub(crate) async fn write_start(&self, index: Index) -> Option<Index> {
+        self.read_from_disk(index).await?.first().map(parts::first_index)
+    }
+
+    /// Returns the entry that completes or abandons the write that has a part at `index`.
+    pub(crate) async fn read_write(&self, index: Index, commit: Index) -> Option<Entry> {
+        let mut entries = self.0.log.fetch_joined(index, 1).await.ok()?;
+        entries.pop().filter(|entry| entry.position.index <= commit)
+    }
+
     /// Reads at least one entry from `next` up to `commit`. Returns `None` if `next` is compacted or
-    /// unreadable.
+    /// unreadable. A part is returned alone, and needs [`Self::read_write`].
     pub(crate) async fn read(&self, next: Index, commit: Index) -> Option<Vec<Entry>> {
         let mut entries = match self.0.log.cached(next, READ_BYTES) {
-            Some(entries) if !entries.is_empty() && !entries.iter().any(parts::is_part) => entries,
+            Some(entries) if !entries.is_empty() => entries,
             Some(_) | None => self.read_from_disk(next).await?,
         };
         entries.retain(|entry| entry.position.index <= commit);
+        if let Some(offset) = entries.iter().position(parts::is_part) {
+            entries.truncate(offset.max(1));
+        }
         self.0.entries_read.add(entries.len() as u64);
         (!entries.is_empty()).then_some(entries)
     }
@@ -142,7 +164,7 @@ impl FeedDispatcher {
         let shared = Arc::clone(&self.0);
         let read = async move {
             let _permit = shared.reads.acquire().await.ok()?;
-            shared.log.fetch_joined(next, READ_BYTES).await.ok()
+            shared.log.fetch(next, READ_BYTES).await.ok()
         };
         runtime::spawn("read_feed", read).await.ok()?
     }
@@ -187,7 +209,10 @@ impl FeedDispatcher {
                 () = self.0.first_parked.notified() => continue,
             };
             let Some(commit) = commit else { return };
-            let entries = self.read(next, commit).await.unwrap_or_default();
+            let mut entries = self.read(next, commit).await.unwrap_or_default();
+            if entries.first().is_some_and(parts::is_part) {
+                entries = Vec::from_iter(self.read_write(next, commit).await);
+            }
             let changes: Vec<_> = entries.iter().map(ChangedKeys::of).collect();
             self.dispatch(from, &changes);
         }

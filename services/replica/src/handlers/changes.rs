@@ -21,7 +21,7 @@ use http::request::Parts;
 use replication::command::Space;
 use replication::{Entry, Index, Position};
 use serde::Deserialize;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::change_event::EventFormat;
@@ -29,12 +29,14 @@ use super::collection_event::{CollectionEvent, lacks_value};
 use super::input::{self, parameter, request_deadline};
 use super::openapi::GroupParameter;
 use super::problem::read_problem;
+use super::spanning_event::{SpanningEvent, SpanningStep};
 use super::{Result, sharding};
 use crate::encoding::to_wire;
 use crate::feeds::{
     CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, CHECKPOINT_INTERVAL, FeedDispatcher, MIN_SHARED_BYTES,
     ParkedFeed, Wakeup,
 };
+use crate::log::parts::is_part;
 use crate::log::pins::LogPin;
 use crate::replica::ReplicaHandle;
 use crate::replica::feed_values::FeedValues;
@@ -45,7 +47,7 @@ use crate::view::{View, position_at};
 /// Time for which the log stays pinned after the client disconnects.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of the changed elements of large collections in one event.
-const MAX_EVENT_ELEMENT_BYTES: usize = 6 << 20;
+pub(super) const MAX_EVENT_ELEMENT_BYTES: usize = 6 << 20;
 /// The event of a larger write may have to be split. A REST batch is smaller.
 const MAX_UNSPLIT_WRITE_BYTES: usize = 7 << 20;
 
@@ -144,6 +146,7 @@ pub(super) async fn changes(
         values: FeedValues::new(replica.clone()),
         fetched: VecDeque::new(),
         unfinished: None,
+        spanning: None,
         ready: VecDeque::from([checkpoint(start)]),
     };
     let consumer = HttpConsumer::of(&parts.headers, &parts.extensions);
@@ -184,7 +187,12 @@ async fn check_start(
         }
         Err(error) => return Err(error.into()),
     };
-    if view.first <= from.index.next() {
+    let mut needed = from.index.next();
+    if view.first > Index(1) && (view.first..=view.commit).contains(&needed) {
+        // A position inside a write also needs the earlier entries of that write.
+        needed = replica.shared.feeds.write_start(needed).await.unwrap_or(needed);
+    }
+    if view.first <= needed {
         return Ok(());
     }
     let detail = format!(
@@ -219,6 +227,8 @@ struct ChangeFeed {
     fetched: VecDeque<Entry>,
     /// The event of the entry at `read`, which follows the chunks in `ready`.
     unfinished: Option<CollectionEvent>,
+    /// The events of the write after `read`, if it spans log entries.
+    spanning: Option<mpsc::Receiver<SpanningStep>>,
     ready: VecDeque<Chunk>,
 }
 
@@ -239,6 +249,11 @@ impl ChangeFeed {
             }
             if let Some(event) = self.unfinished.take() {
                 return self.next_part(event).await;
+            }
+            if let Some(steps) = &mut self.spanning {
+                let step = steps.recv().await?;
+                self.on_spanning_step(step);
+                continue;
             }
             if !self.fetched.is_empty() {
                 self.convert_fetched();
@@ -282,7 +297,34 @@ impl ChangeFeed {
         }
         self.fetched = self.dispatcher.read(next, view.commit).await?.into();
         self.is_caught_up = self.fetched.back()?.position.index >= view.commit;
+        if self.fetched.front().is_some_and(is_part) {
+            self.fetched.clear();
+            let event = SpanningEvent {
+                dispatcher: self.dispatcher.clone(),
+                index: next,
+                commit: view.commit,
+                prefix: self.prefix.slice(1..),
+                skew: self.time.skew(),
+                sends_values: self.sends_values,
+                values: self.values.take(),
+            };
+            self.spanning = Some(event.start());
+        }
         Some(())
+    }
+
+    fn on_spanning_step(&mut self, step: SpanningStep) {
+        match step {
+            SpanningStep::Part(text) => self.ready.push_back(Chunk::Written(text)),
+            SpanningStep::End { last, position, values } => {
+                self.spanning = None;
+                self.values = *values;
+                self.read = position;
+                self.is_caught_up = position.index >= self.view.borrow().commit;
+                self.ready.push_back(last.map_or_else(|| checkpoint(position), Chunk::Written));
+                self.mark_sent();
+            }
+        }
     }
 
     /// Converts the fetched entries to events, up to the first one that needs the value of a collection.

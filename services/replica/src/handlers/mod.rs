@@ -20,6 +20,7 @@ mod safe_to_stop;
 mod sharding;
 mod slots;
 mod snapshot;
+mod spanning_event;
 mod verify;
 
 use api::problem::ProblemDetails;

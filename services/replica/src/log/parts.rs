@@ -50,7 +50,7 @@ fn is_leading(payload: &[u8]) -> bool {
 }
 
 /// Returns the index at which the write of `entry` starts.
-pub(super) fn first_index(entry: &Entry) -> Index {
+pub(crate) fn first_index(entry: &Entry) -> Index {
     let number = parse(&entry.command).map_or(0, |(part, _)| part.number);
     Index(entry.position.index.0.saturating_sub(number))
 }

@@ -14,6 +14,7 @@ use crate::redis_large::{
     await_used_bytes_below, contents, fill, fill_all, lead, prepare_group, start_group, used_bytes,
     verify,
 };
+use crate::redis_spanning::{ABSENT, PRESENT, WRITE};
 use crate::slots::{move_slots, prepared, settled};
 use crate::support::{http, send, send_until_ok};
 
@@ -245,4 +246,24 @@ async fn slot_with_large_collection_is_backed_up_but_moves_only_after_its_deleti
     assert!(send(http().delete(a.url(0, "/v1/kv/jobs"))).await.status.is_success());
     settled([&a, &b], [0, 1024]).await;
     assert_eq!(b.get(0, "plain").await.text(), "1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn salvage_keeps_write_that_spans_entries_entirely_or_not_at_all() {
+    let (mut source, mut client) = start_group(1).await;
+    client.expect(&[(WRITE, ":1"), ("SET later 1", "+OK")]).await;
+    source.kill(0).await;
+    std::fs::remove_dir_all(source.dir(0).join("state")).unwrap();
+    for expected in [PRESENT, ABSENT] {
+        if expected == ABSENT {
+            damage(&source.dir(0).join("log"), b"big1");
+        }
+        let mut cluster = prepare_group(1).await;
+        let mut salvage = Command::new(env!("CARGO_BIN_EXE_quartet-replica"));
+        salvage.arg("salvage").arg("--data-dir").arg(source.dir(0)).arg("--to").arg(cluster.dir(0));
+        let output = salvage.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        cluster.launch().await;
+        lead(&cluster, 0).await.expect(&[expected, ("INCR later", ":2")]).await;
+    }
 }

@@ -2,12 +2,14 @@
 
 use chassis::testing::Options;
 use replica::Config;
+use storage::data_dir::Manifest;
 use testkit::{Link, eventually};
 
 use crate::cluster_fixture::Cluster;
 use crate::redis_client::RedisClient;
 use crate::redis_large::{lead, prepare_group, start_group};
 use crate::streams::events;
+use crate::support::{http, send};
 
 /// Writes 18 MB, which is more than the WAL's queue holds. Its first and last keys are small.
 pub(crate) const WRITE: &str = "EVAL \"local value = string.rep(string.rep('x', 1000), 3000) \
@@ -41,6 +43,10 @@ async fn interrupted_write() -> Cluster {
     assert_eq!(cluster.get(1, "a?consistency=eventual").await.status, 404);
     cluster.kill(1).await;
     cluster.set_dedicated_links(1, Link::Open);
+    eventually("the primary has all parts", async || {
+        durable_index(&cluster, 0).await >= before + 18
+    })
+    .await;
     cluster
 }
 
@@ -66,6 +72,26 @@ async fn write_reaches_all_nodes_and_their_feeds_and_survives_restart() {
         cluster.run(node).await;
     }
     lead(&cluster, 1).await.expect(&[PRESENT, LATER_WRITE]).await;
+    for node in 0..3 {
+        // Release 0.3.0 rejects a directory that does not have exactly its node name.
+        let manifest = Manifest::load(&cluster.dir(node)).unwrap().unwrap();
+        assert_eq!(
+            manifest.node,
+            format!("replica-{} (requires release 0.4.0 or later)", node + 1)
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_feeds_receive_consecutive_writes() {
+    let (cluster, mut client) = start_group(1).await;
+    client.expect(&[(WRITE, ":1"), ("DEL a", ":1"), (WRITE, ":1")]).await;
+    let url = cluster.url(0, "/v1/changes?prefix=a&from=0:0");
+    for feed in futures_util::future::join_all((0..4).map(|_| events(&url, None, 3))).await {
+        let kinds: Vec<_> =
+            feed.iter().map(|(_, event)| event["changes"][0]["op"].clone()).collect();
+        assert_eq!(kinds, ["put", "delete", "put"]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,6 +115,8 @@ async fn failover_between_entries_leaves_nothing_of_write() {
     let feed = events(&cluster.url(0, "/v1/changes?from=0:0"), None, 2).await;
     let keys: Vec<_> = feed.iter().map(|(_, event)| event["changes"][0]["key"].clone()).collect();
     assert_eq!(keys, ["earlier", "later"]);
+    let discarded = send(http().get(cluster.url(0, "/v1/replication/discarded"))).await.json();
+    assert_eq!(discarded["items"][0]["changes"].as_array().unwrap().len(), 8);
     client.expect(&[(WRITE, ":1"), PRESENT]).await;
     cluster.converged().await;
 }
@@ -126,4 +154,19 @@ async fn write_beyond_memory_budget_changes_nothing() {
     cluster.ready(0).await;
     let error = "-ERR the changes would exceed 16777216 bytes; nothing was changed (see limits.";
     lead(&cluster, 0).await.expect(&[(WRITE, error), ABSENT, LATER_WRITE]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn feed_that_resumes_inside_partly_compacted_write_gets_410() {
+    let mut cluster = prepare_group(1).await;
+    cluster.run_with(0, |config| config.store.log_retention_bytes = 4 << 20).await.unwrap();
+    cluster.ready(0).await;
+    lead(&cluster, 0).await.expect(&[(WRITE, ":1")]).await;
+    eventually("the first parts are compacted", async || {
+        cluster.status(0).await["first_index"].as_u64().unwrap() > 8
+    })
+    .await;
+    let status = cluster.status(0).await;
+    let path = format!("/v1/changes?from={}:{}", status["epoch"], status["first_index"]);
+    assert_eq!(send(http().get(cluster.url(0, &path))).await.status, 410);
 }

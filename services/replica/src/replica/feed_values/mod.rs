@@ -64,6 +64,12 @@ impl FeedValues {
         Self { replica, copies, read_ahead: FeedCache::new(budget) }
     }
 
+    /// Returns the collections, and leaves none.
+    pub(crate) fn take(&mut self) -> Self {
+        let empty = Self::new(self.replica.clone());
+        std::mem::replace(self, empty)
+    }
+
     /// Advances to an entry that puts no collection under the feed's prefix.
     pub(crate) fn skip(&mut self, entry: &Entry) {
         if !self.copies.is_empty() {
