@@ -13,6 +13,8 @@ const FILE: &str = "manifest.json";
 const VERSION: u32 = 1;
 /// The version of a directory that releases before 0.3.0 must not open. The fields are the same.
 const VERSION_SINCE_0_3: u32 = 2;
+/// The version of a directory that releases before 0.4.0 must not open. The fields are the same.
+const VERSION_SINCE_0_4: u32 = 3;
 
 /// The owner and the required parts of a data directory.
 ///
@@ -62,13 +64,32 @@ impl Manifest {
 
     /// Makes releases before 0.3.0 reject the directory, because they would misread its data.
     pub const fn require_release_0_3(&mut self) {
-        self.version = VERSION_SINCE_0_3;
+        if !self.requires_release_0_3() {
+            self.version = VERSION_SINCE_0_3;
+        }
     }
 
     /// Returns whether releases before 0.3.0 reject the directory.
     #[must_use]
     pub const fn requires_release_0_3(&self) -> bool {
         self.version >= VERSION_SINCE_0_3
+    }
+
+    /// Makes releases before 0.4.0 reject the directory.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub const fn require_release_0_4(&mut self) {
+        self.version = VERSION_SINCE_0_4;
+    }
+
+    /// Returns whether releases before 0.4.0 reject the directory.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn requires_release_0_4(&self) -> bool {
+        self.version >= VERSION_SINCE_0_4
     }
 
     /// Reads the manifest of `dir`, or returns `None` if it has none.
@@ -87,7 +108,7 @@ impl Manifest {
         };
         let corrupt = |source| DataDirError::Corrupt { path: path.clone(), source };
         let FormatVersion { version } = serde_json::from_slice(&bytes).map_err(corrupt)?;
-        if version > VERSION_SINCE_0_3 {
+        if version > VERSION_SINCE_0_4 {
             return Err(DataDirError::NewerVersion { path, version });
         }
         serde_json::from_slice(&bytes).map(Some).map_err(corrupt)
@@ -168,6 +189,15 @@ mod tests {
     }
 
     #[test]
+    fn version_3_manifest_loads_and_keeps_its_version() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/manifest-3");
+        let mut manifest = Manifest::new("replica", "r1");
+        manifest.require_release_0_4();
+        manifest.require_release_0_3();
+        assert_eq!(Manifest::load(&dir).unwrap(), Some(manifest));
+    }
+
+    #[test]
     fn other_service_other_node_and_missing_part_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let manifest: Manifest = serde_json::from_str(VERSION_1).unwrap();
@@ -186,7 +216,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "{").unwrap();
         assert!(matches!(Manifest::load(dir.path()), Err(DataDirError::Corrupt { .. })));
-        std::fs::write(dir.path().join(FILE), r#"{"version": 3}"#).unwrap();
+        std::fs::write(dir.path().join(FILE), r#"{"version": 4}"#).unwrap();
         assert!(matches!(Manifest::load(dir.path()), Err(DataDirError::NewerVersion { .. })));
     }
 }

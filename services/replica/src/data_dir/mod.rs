@@ -49,10 +49,7 @@ impl DataDir {
         let found = Manifest::load(&path)?;
         let new = Manifest::new(Settings::SERVICE, node);
         let marker = ElementMarker::new(path.clone(), found.as_ref().unwrap_or(&new));
-        let mut stored = found.filter(|found| *found != unowned_manifest());
-        if let Some(stored) = &mut stored {
-            stored.node = ElementMarker::node_of(stored);
-        }
+        let stored = found.filter(|found| *found != unowned_manifest());
         let manifest = stored.clone().unwrap_or(new);
         let mut owner = manifest.clone();
         owner.parts.clear();
@@ -159,9 +156,7 @@ impl DataDir {
 
     /// Returns whether [`Self::store`] has anything to write.
     pub(crate) fn is_modified(&self) -> bool {
-        self.stored.as_ref() != Some(&self.manifest)
-            || self.marker.is_set() != self.manifest.requires_release_0_3()
-            || self.marker.has_unrecorded_parts()
+        self.stored.as_ref() != Some(&self.manifest) || !self.marker.is_recorded_in(&self.manifest)
     }
 
     /// Writes the manifest durably. Blocks on the disk.

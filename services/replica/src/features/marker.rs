@@ -8,10 +8,6 @@ use chassis::problem::chain;
 use mutex::{Mutex, MutexGuard};
 use storage::data_dir::{DataDirError, Manifest};
 
-/// Follows the node name in the manifest once the log has had a [part](crate::log::parts). Release
-/// 0.3.0 ignores unknown attributes, but rejects another node's directory and prints the name.
-const PARTS_SUFFIX: &str = " (requires release 0.4.0 or later)";
-
 /// Set once this node has a log entry or a state with element records, and never cleared. On disk it
 /// is the version of the manifest, which makes older releases reject the directory. Clones share it.
 #[derive(Clone, Debug)]
@@ -21,9 +17,8 @@ pub(crate) struct ElementMarker(Arc<Shared>);
 struct Shared {
     dir: PathBuf,
     is_set: AtomicBool,
+    /// The log has had a [part](crate::log::parts) of a write.
     has_parts: AtomicBool,
-    /// The manifest on disk has [`PARTS_SUFFIX`].
-    is_suffix_stored: AtomicBool,
     /// Serializes the writes of the manifest, so that none lowers its version again.
     manifest_lock: Mutex<()>,
 }
@@ -31,37 +26,8 @@ struct Shared {
 impl ElementMarker {
     pub(crate) fn new(dir: PathBuf, manifest: &Manifest) -> Self {
         let is_set = manifest.requires_release_0_3().into();
-        let has_parts = manifest.node.ends_with(PARTS_SUFFIX);
-        Self(Arc::new(Shared {
-            dir,
-            is_set,
-            has_parts: has_parts.into(),
-            is_suffix_stored: has_parts.into(),
-            manifest_lock: Mutex::default(),
-        }))
-    }
-
-    /// Returns the node name of a stored manifest.
-    pub(crate) fn node_of(manifest: &Manifest) -> String {
-        manifest.node.trim_end_matches(PARTS_SUFFIX).to_owned()
-    }
-
-    /// Like [`Self::set`], for a log that is about to get a part.
-    pub(crate) fn set_parts(&self) {
-        if self.0.has_parts.swap(true, SeqCst) {
-            return;
-        }
-        tracing::info!(
-            "a write spans log entries; releases before 0.4.0 can no longer open this data directory"
-        );
-        if let Err(error) = self.update_manifest() {
-            tracing::warn!(error = chain(&error), "cannot update the manifest");
-        }
-    }
-
-    /// Returns whether the manifest does not record [`Self::set_parts`] yet.
-    pub(crate) fn has_unrecorded_parts(&self) -> bool {
-        self.0.has_parts.load(SeqCst) && !self.0.is_suffix_stored.load(SeqCst)
+        let has_parts = manifest.requires_release_0_4().into();
+        Self(Arc::new(Shared { dir, is_set, has_parts, manifest_lock: Mutex::default() }))
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -83,6 +49,26 @@ impl ElementMarker {
         }
     }
 
+    /// Like [`Self::set`], for a log that is about to get a part.
+    pub(crate) fn set_parts(&self) {
+        if self.0.has_parts.swap(true, SeqCst) {
+            return;
+        }
+        self.0.is_set.store(true, SeqCst);
+        tracing::info!(
+            "a write spans log entries; releases before 0.4.0 can no longer open this data directory"
+        );
+        if let Err(error) = self.update_manifest() {
+            tracing::warn!(error = chain(&error), "cannot update the manifest");
+        }
+    }
+
+    /// Returns whether `manifest` has the version that the marker requires.
+    pub(crate) fn is_recorded_in(&self, manifest: &Manifest) -> bool {
+        self.is_set() == manifest.requires_release_0_3()
+            && self.0.has_parts.load(SeqCst) == manifest.requires_release_0_4()
+    }
+
     /// Writes `manifest` durably, with the version that the marker requires.
     pub(crate) fn store(&self, manifest: &mut Manifest) -> Result<(), DataDirError> {
         let _writing = self.lock_manifest();
@@ -90,19 +76,13 @@ impl ElementMarker {
     }
 
     fn store_locked(&self, manifest: &mut Manifest) -> Result<(), DataDirError> {
-        if self.is_set() {
+        // A manifest without an owner must stay adoptable.
+        if self.0.has_parts.load(SeqCst) && !manifest.node.is_empty() {
+            manifest.require_release_0_4();
+        } else if self.is_set() {
             manifest.require_release_0_3();
         }
-        // A manifest without an owner must stay adoptable.
-        if !self.0.has_parts.load(SeqCst) || manifest.node.is_empty() {
-            return manifest.store(&self.0.dir);
-        }
-        let mut marked = manifest.clone();
-        marked.node = Self::node_of(manifest);
-        marked.node.push_str(PARTS_SUFFIX);
-        marked.store(&self.0.dir)?;
-        self.0.is_suffix_stored.store(true, SeqCst);
-        Ok(())
+        manifest.store(&self.0.dir)
     }
 
     fn update_manifest(&self) -> Result<(), DataDirError> {

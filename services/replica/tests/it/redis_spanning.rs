@@ -73,12 +73,8 @@ async fn write_reaches_all_nodes_and_their_feeds_and_survives_restart() {
     }
     lead(&cluster, 1).await.expect(&[PRESENT, LATER_WRITE]).await;
     for node in 0..3 {
-        // Release 0.3.0 rejects a directory that does not have exactly its node name.
         let manifest = Manifest::load(&cluster.dir(node)).unwrap().unwrap();
-        assert_eq!(
-            manifest.node,
-            format!("replica-{} (requires release 0.4.0 or later)", node + 1)
-        );
+        assert!(manifest.requires_release_0_4());
     }
 }
 
