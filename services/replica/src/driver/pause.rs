@@ -26,8 +26,10 @@ const PAUSE_MARGIN: Duration = Duration::from_secs(5);
 pub(crate) enum PauseStatus {
     #[default]
     Never,
-    /// The driver evaluates no proposal.
-    Active,
+    /// The driver evaluates no proposal. The long write runs at the group time `now_ms`.
+    Active {
+        now_ms: u64,
+    },
     EndedAt(Instant),
 }
 
@@ -115,7 +117,7 @@ impl Driver {
             visible: self.core.head().position,
             ..View::empty(Arc::clone(&self.engine))
         };
-        let guard = self.report_pause();
+        let guard = self.report_pause(now_ms);
         let (resume, write) = oneshot::channel();
         if request.send(Ok(PausedWrites { view, now_ms, resume })).is_ok() {
             let deadline = self.clock.now() + self.config.redis.command_timeout() + PAUSE_MARGIN;
@@ -124,8 +126,8 @@ impl Driver {
     }
 
     /// Makes queued writes wait beyond their deadline.
-    pub(super) fn report_pause(&self) -> StatusGuard {
-        *self.pause_status.lock() = PauseStatus::Active;
+    pub(super) fn report_pause(&self, now_ms: u64) -> StatusGuard {
+        *self.pause_status.lock() = PauseStatus::Active { now_ms };
         StatusGuard { status: Arc::clone(&self.pause_status), clock: self.clock.clone() }
     }
 

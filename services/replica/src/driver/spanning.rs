@@ -19,7 +19,7 @@ const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl Driver {
     /// Submits the entries as fast as the WAL accepts them. A full disk abandons the write.
     pub(super) async fn log_parts(&mut self, token: IoToken, entries: &[Entry]) -> Result<()> {
-        let _paused = self.report_pause();
+        let _paused = self.report_pause(self.time.now_ms());
         let mut rest = entries;
         while let Some((next, later)) = rest.split_at_checked(1) {
             match self.log.wal().submit(vec![log::append(next)]) {

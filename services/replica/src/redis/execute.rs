@@ -399,7 +399,7 @@ impl Server {
             Isolation::Snapshot => Some(view.engine.snapshot()?),
             Isolation::PerRead => None,
         };
-        let now_ms = self.replica.now_ms();
+        let now_ms = self.replica.read_time_ms();
         let mut state = Published { view, snapshot, now_ms, newest: Index::ZERO };
         let mut store = self.store(&mut state, now_ms);
         let result = work(&mut store, &self.shared);

@@ -24,7 +24,7 @@ impl From<Instant> for WriteDeadline {
 
 impl ReplicaHandle {
     pub(crate) fn are_writes_paused(&self) -> bool {
-        *self.shared.pause_status.lock() == PauseStatus::Active
+        matches!(*self.shared.pause_status.lock(), PauseStatus::Active { .. })
     }
 
     /// Returns the default deadline as counted from the latest pause, unless that has passed.
@@ -32,7 +32,7 @@ impl ReplicaHandle {
         let now = self.shared.clock.now();
         let start = match *self.shared.pause_status.lock() {
             PauseStatus::Never => return None,
-            PauseStatus::Active => now,
+            PauseStatus::Active { .. } => now,
             PauseStatus::EndedAt(end) => end,
         };
         let deadline = start + self.shared.config.replication.wait_timeout();

@@ -216,3 +216,18 @@ async fn shutdown_cancels_long_script() {
         tokio::join!(node.stop(), assert_next_reply(&mut scripted, "-TRYAGAIN"));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ttl_stands_still_for_readers_during_long_script() {
+    let node = RedisNode::start().await;
+    let mut scripted = node.connect().await;
+    let mut reader = node.connect().await;
+    reader.expect(&[("SET lock 1 EX 1000", "+OK")]).await;
+    start_endless("EVAL", &mut scripted, &mut reader).await;
+    let ttl = reader.call("PTTL lock").await.unwrap();
+    let before = hits(&mut reader).await;
+    eventually("the script goes on", async || hits(&mut reader).await > before + 5000).await;
+    reader.expect(&[("PTTL lock", ttl.as_str()), ("SCRIPT KILL", "+OK")]).await;
+    eventually("the TTL decreases", async || reader.call("PTTL lock").await.unwrap() != ttl).await;
+    node.stop().await;
+}
