@@ -235,6 +235,16 @@ pub struct Output {
 }
 
 impl Output {
+    /// Moves the slow commands to the slow log, with their client's address and name.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn log_slow_commands(&mut self, shared: &Shared, address: impl ToString, name: &[u8]) {
+        for command in self.slow_commands.drain(..) {
+            shared.slow_log.add(command, &address.to_string(), name);
+        }
+    }
+
     /// Returns whether it has enough replies to send them before further commands run.
     #[must_use]
     pub const fn is_full(&self) -> bool {

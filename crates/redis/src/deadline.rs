@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use mutex::Mutex;
 
 use crate::access::{Access, Context};
-use crate::commands::Kind;
 use crate::error::{Error, Result};
+use crate::kind::Kind;
 
 /// A command is not cancelled before this time, so that short ones complete during a drain.
 const CANCELLATION_GRACE: Duration = Duration::from_millis(250);

@@ -33,6 +33,7 @@ mod inline;
 pub mod inspect;
 mod key_type;
 mod keyspace;
+mod kind;
 mod murmur;
 mod number;
 mod pubsub;
@@ -57,10 +58,10 @@ pub use access::Access;
 pub use batch::{Batch, Flush, Output};
 pub use collections::compact::{CollectionType, StoredCollection};
 pub use collections::repair::{CollectionRepair, DamagedCollection};
-pub use commands::Kind;
 pub use database::{database_of, database_prefix};
 pub use error::Error;
 pub use keyspace::Store;
+pub use kind::Kind;
 pub use pubsub::{
     Delivery, EventClass, EventFlags, Interest, Message, MessageKind, PubSub, PubSubCounts,
     PubSubUpdate, Subscription,

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use crate::batch::Output;
 use crate::commands::Kind;
 use crate::deadline::LongCommands;
 use crate::pubsub::PubSub;
@@ -61,16 +60,6 @@ impl Shared {
     ) -> Self {
         self.long_commands.cancellation = Some(Arc::new(is_cancelled));
         self
-    }
-
-    /// Moves the slow commands of `output` to the slow log, with their client's address and name.
-    ///
-    /// This item is internal to Quartet.
-    #[doc(hidden)]
-    pub fn log_slow_commands(&self, output: &mut Output, address: impl ToString, name: &[u8]) {
-        for command in output.slow_commands.drain(..) {
-            self.slow_log.add(command, &address.to_string(), name);
-        }
     }
 
     /// Makes commands use the subscribers and the event flags of `pubsub`.

@@ -17,7 +17,6 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::blocking;
 use crate::config::Role;
 use crate::driver::Input;
 use crate::encoding::{from_wire, to_wire};
@@ -27,6 +26,7 @@ use crate::peer::rpc::{MemberOp, MemberReply, MemberRequest, Members};
 use crate::peer::{PeerConnector, PeerError, hash_at};
 use crate::repair::segments;
 use crate::replica::{ReplicaHandle, Shared};
+use crate::store::background;
 use crate::store::engine::Engine;
 use crate::store::engine::generations::{Generations, InstalledSnapshot};
 use crate::store::verify::matches_digest_until;
@@ -177,7 +177,7 @@ impl DivergenceChecker {
         let cancel = CancellationToken::new();
         let _cancel_on_drop = cancel.clone().drop_guard();
         let adds_up =
-            blocking::scan("verify_digest", move || matches_digest_until(&*scanned, &cancel))
+            background::scan("verify_digest", move || matches_digest_until(&*scanned, &cancel))
                 .await
                 .map_err(|error| chain(&error))?;
         if !adds_up && self.members.others() != 0 {

@@ -23,11 +23,11 @@ use tokio::time::sleep;
 
 use self::ranking::Ranking;
 use self::selector::{Candidate, Selector};
-use crate::blocking;
 use crate::config::{EvictionPolicy, Role};
 use crate::driver::{EvictionRequest, Proposal};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::ReadError;
+use crate::store::background;
 use crate::store::engine::{Engine, EngineError};
 use crate::write::WriteError;
 
@@ -210,7 +210,7 @@ impl Evictor<'_> {
         let mut selector = std::mem::take(&mut self.selector);
         let engine = Arc::clone(&self.replica.view().engine);
         let scanned = Arc::clone(&engine);
-        let result = blocking::scan("select_evictions", move || {
+        let result = background::scan("select_evictions", move || {
             let output = work(&mut selector, &*scanned, &ranking)?;
             Ok((selector, output))
         });

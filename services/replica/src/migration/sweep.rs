@@ -9,9 +9,9 @@ use tokio::sync::mpsc;
 
 use super::error::{MoveError, Result};
 use super::propose::{command_deadline, propose};
-use crate::blocking;
 use crate::driver::SlotCommand;
 use crate::replica::ReplicaHandle;
+use crate::store::background;
 use crate::store::engine::{Engine, EngineError};
 
 /// Number of keys deleted per entry.
@@ -32,7 +32,7 @@ pub(super) async fn sweep(
     let (sender, mut chunks) = mpsc::channel(1);
     let engine = Arc::clone(&replica.view().engine);
     let slots = *slots;
-    let scan = blocking::scan("scan_slot_keys", move || scan_keys(&*engine, &slots, &sender));
+    let scan = background::scan("scan_slot_keys", move || scan_keys(&*engine, &slots, &sender));
     while let Some(keys) = chunks.recv().await {
         let deletions = keys.into_iter().map(|key| (key, None)).collect();
         propose(replica, SlotCommand::Records { import_id, records: deletions }).await?;

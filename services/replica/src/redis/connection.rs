@@ -253,7 +253,7 @@ impl Connection {
         let PendingCommands { batch, from } = commands;
         let Client { server, promise, throttle, address, .. } = &mut self.client;
         let name = self.listed_name.as_deref().unwrap_or_default();
-        server.shared.log_slow_commands(&mut output, *address, name);
+        output.log_slow_commands(&server.shared, *address, name);
         // The poll misses a short term as the primary, and spares the clients of Sentinel.
         if !output.errors.is_empty() && batch.kind() != Kind::Local {
             self.must_reconnect |= promise.is_broken_by(server.replica.view().role);

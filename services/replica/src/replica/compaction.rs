@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::ReplicaHandle;
 use crate::blocking;
+use crate::store::background;
 use crate::store::engine::fjall::GARBAGE_INTERVAL;
 
 /// Runs on every node.
@@ -21,7 +22,7 @@ pub(crate) async fn run(replica: ReplicaHandle, job: Job) {
         let target = Arc::clone(&engine);
         job.start();
         let mut pass =
-            std::pin::pin!(blocking::scan("collect_garbage", move || target.collect_garbage()));
+            std::pin::pin!(background::scan("collect_garbage", move || target.collect_garbage()));
         let mut written = 0;
         let result = loop {
             if let Ok(result) = timeout(GARBAGE_INTERVAL, &mut pass).await {

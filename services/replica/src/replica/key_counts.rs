@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::ReplicaHandle;
-use crate::blocking;
+use crate::store::background;
 use crate::store::engine::Footprint;
 use crate::store::engine::key_counts::KeyCounts;
 use crate::view::View;
@@ -29,7 +29,7 @@ pub(crate) async fn count_keys(replica: ReplicaHandle, stop: CancellationToken) 
         if engine.key_counts().is_none() && replica.view().quarantine.is_none() {
             let disk = replica.shared.disk.clone();
             let stop = stop.clone();
-            let scan = blocking::scan("count_keys", move || {
+            let scan = background::scan("count_keys", move || {
                 // On a full disk, the engine frees space only while no snapshot is open.
                 engine.count_keys(&|| stop.is_cancelled() || disk.is_low())
             });

@@ -17,8 +17,8 @@ use tokio::time::sleep;
 
 use super::ReplicaHandle;
 use super::read::ReadError;
-use crate::blocking;
 use crate::config::Role;
+use crate::store::background;
 use crate::store::elements::StoredRecords;
 use crate::store::engine::unused::{UnusedElements, UsedSize};
 use crate::store::engine::{Engine, EngineError};
@@ -182,7 +182,7 @@ impl Pass<'_> {
             return Err(SweepError::Interrupted);
         }
         let engine = Arc::clone(self.engine);
-        let found = blocking::scan("find_unused_elements", move || {
+        let found = background::scan("find_unused_elements", move || {
             let entry = search.next_entry(&*engine, max_records);
             Ok(entry.map(|entry| (search, entry)))
         });
