@@ -214,9 +214,15 @@ class Differential(PubSubComparisons, ClusterTest):
             first, second = ("".join(random.choices("acgt", k=random.randrange(300))) for _ in range(2))
             self.compare(pair, [["mset", "a", first, "b", second], ["lcs", "a", "b"], ["lcs", "a", "b", "idx"]])
 
+    def test_slow_log_and_idle_script_kill(self):
+        # The entries depend on timing, so only an empty selection is compared.
+        commands = ["slowlog reset", "slowlog get 0", "slowlog get -2", "slowlog get x", "slowlog len x", "script kill"]
+        for protocol in (2, 3):
+            self.compare(self.pair(protocol), [command.split() for command in commands])
+
     def test_every_command_is_compared(self):
         compared = {template[0] for template in templates(TEMPLATES) + templates(CONTROL)}
         compared |= {template[0] for template in templates(PUBLISHER_COMMANDS) + templates(SUBSCRIBER_COMMANDS)}
-        compared |= {"reset", "multi", "eval", "evalsha", "eval_ro", "evalsha_ro"}
+        compared |= {"reset", "multi", "eval", "evalsha", "eval_ro", "evalsha_ro", "slowlog"}
         supported = {name.decode() for _, name in self.pair(2)[1].call("command", "list")[1]}
         self.assertEqual(sorted(supported - compared), NOT_COMPARED.split())
