@@ -33,7 +33,10 @@ impl TryFrom<String> for SiteHost {
         let host = strip_trailing_dot(text.trim()).to_ascii_lowercase();
         let name = host.strip_prefix("*.").unwrap_or(&host);
         let is_name = DnsName::try_from(name).is_ok() && !name.ends_with('.');
-        if is_name || is_address(&host) {
+        // `DnsName` rejects a label of only digits, which RFC 1123 allows.
+        let is_numeric_label =
+            (1..=63).contains(&host.len()) && host.bytes().all(|byte| byte.is_ascii_digit());
+        if is_name || is_numeric_label || is_address(&host) {
             return Ok(Self(host));
         }
         Err("invalid host; use shop.example or *.example, in ASCII and without a scheme or port")
