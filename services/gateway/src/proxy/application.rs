@@ -38,7 +38,7 @@ pub(crate) fn handle(gateway: &Gateway, request: Request<Body>) -> ResponseFutur
             let audience =
                 if route.restricts_clients { Audience::Trusted } else { gateway.audience };
             let id =
-                route.spec().request_id.then(|| request_id::assign(gateway, &mut request.head));
+                route.spec().add_request_id.then(|| request_id::assign(gateway, &mut request.head));
             let response: ResponseFuture =
                 Box::pin(user_route::serve(gateway.for_audience(audience), route, request));
             return match id {

@@ -1,4 +1,4 @@
-//! `X-Request-ID`, for the routes that have `request_id`.
+//! `X-Request-ID`, for the routes that have `add_request_id`.
 
 use chassis::fast_path::ResponseFuture;
 use http::request::Parts;

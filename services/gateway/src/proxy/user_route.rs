@@ -292,7 +292,7 @@ fn prepare_call(
     let (policy, upstream) = route.plan(&head.headers, session, || client);
     let stripped = route.path(path_index).stripped.as_ref();
     let request_id =
-        if route.spec().request_id { head.headers.get(X_REQUEST_ID).cloned() } else { None };
+        if route.spec().add_request_id { head.headers.get(X_REQUEST_ID).cloned() } else { None };
     crate::browser::mark(route, upstream, &mut head);
     let forwarding = Forwarding {
         has_route_timeout: settings.timeout_ms.is_some(),

@@ -18,7 +18,7 @@ pub(super) fn warnings(spec: &RouteSpec) -> Vec<String> {
             warnings.push(format!(
                 "{field}: the value of `{name}` is sent literally, because there are no variables such \
                  as $remote_addr or {{remote_host}}; the gateway itself sends X-Real-IP and \
-                 X-Forwarded-*, and X-Request-ID with `request_id = true`"
+                 X-Forwarded-*, and X-Request-ID with `add_request_id = true`"
             ));
         }
     }

@@ -333,7 +333,7 @@ impl Route {
             .chain(policy.hash_header.as_deref())
             .chain(rate_key)
             .chain(sticky)
-            .chain(self.spec.request_id.then_some("x-request-id"))
+            .chain(self.spec.add_request_id.then_some("x-request-id"))
     }
 
     /// Returns true if all requests go to one of Quartet's own services.

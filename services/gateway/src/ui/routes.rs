@@ -318,7 +318,7 @@ fn features(spec: &RouteSpec) -> Vec<String> {
         .map(|split| format!("split to {} (weight {})", split.service, split.weight));
     let flags = [
         (spec.auth.is_some(), "authentication"),
-        (spec.request_id, "request ID"),
+        (spec.add_request_id, "request ID"),
         (spec.exact_path, "exact path"),
         (spec.sticky.is_some(), "sticky"),
         (spec.tls.is_some(), "custom TLS"),

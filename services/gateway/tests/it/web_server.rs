@@ -209,7 +209,7 @@ async fn only_trusted_proxy_chooses_address_port_and_request_id() {
     for (trusted, address, port) in [("127.0.0.1", "192.0.2.1", "8443"), ("::1", "127.0.0.1", "80")]
     {
         let backend = Backend::always("ok").await;
-        let routes = route("app", "/", &backend, "request_id = true");
+        let routes = route("app", "/", &backend, "add_request_id = true");
         let proxies = vec![trusted.to_owned()];
         let proxy = Proxy::start_with(&routes, |config, _| config.trusted_proxies = proxies).await;
         let response = proxy.get("/x", claims).await;

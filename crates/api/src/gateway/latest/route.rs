@@ -109,7 +109,7 @@ pub struct RouteSpec {
     /// If true, each request gets an `X-Request-ID`, which the response and the access log also have.
     /// Default: false.
     #[serde(default)]
-    pub request_id: bool,
+    pub add_request_id: bool,
 }
 
 impl RouteSpec {

@@ -87,7 +87,7 @@ pub(super) struct RouteSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     files: Option<FilesSpec>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    request_id: bool,
+    add_request_id: bool,
 }
 
 impl From<RouteSpec> for super::RouteSpec {
@@ -120,7 +120,7 @@ impl From<RouteSpec> for super::RouteSpec {
             auth: spec.auth,
             respond: spec.respond,
             files: spec.files,
-            request_id: spec.request_id,
+            add_request_id: spec.add_request_id,
         }
     }
 }
@@ -159,7 +159,7 @@ impl From<super::RouteSpec> for RouteSpec {
             auth: spec.auth,
             respond: spec.respond,
             files: spec.files,
-            request_id: spec.request_id,
+            add_request_id: spec.add_request_id,
         }
     }
 }
