@@ -187,7 +187,7 @@ async fn resynced_member_has_all_elements_and_sweeps_as_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn largest_entry_is_replicated_and_replayed_and_larger_one_is_rejected() {
+async fn largest_entry_is_replicated_and_replayed_and_larger_write_completes() {
     let (mut cluster, mut client) = start_group(3).await;
     let element = "x".repeat(1_040_000);
     let push = async |client: &mut RedisClient, count: usize| {
@@ -196,16 +196,15 @@ async fn largest_entry_is_replicated_and_replayed_and_larger_one_is_rejected() {
         client.send_bytes((head + &argument.repeat(count)).as_bytes()).await;
         client.receive().await.unwrap()
     };
-    let rejected = push(&mut client, 13).await;
-    assert!(rejected.starts_with("-ERR") && rejected.contains("the changes"), "{rejected}");
+    assert_eq!(push(&mut client, 13).await, ":13");
     cluster.kill(2).await;
-    assert_eq!(push(&mut client, 12).await, ":12");
+    assert_eq!(push(&mut client, 12).await, ":25");
 
     // This member reads the entry from the primary's WAL.
     cluster.run(2).await;
     cluster.converged().await;
     let mut client = lead(&cluster, 2).await;
-    assert_eq!(client.call("LINDEX list 11").await.unwrap(), format!("$1040000 {element}"));
+    assert_eq!(client.call("LINDEX list 24").await.unwrap(), format!("$1040000 {element}"));
     let mut feed = http().get(cluster.url(2, "/v1/changes?from=0:0")).send().await.unwrap();
     let mut events = Vec::new();
     while !events.windows(12).any(|text| text == br#""key":"list""#) {
