@@ -3,6 +3,9 @@
 //! In HTTP/1.1 the next request follows the body. The rest of the body must therefore be read, or
 //! the response must have `Connection: close`. Otherwise the client would send its next request on
 //! a connection that is closing.
+//!
+//! In HTTP/2 the server resets the stream after the response, and curl 7.88 then discards that
+//! response. A small body of known length is therefore drained too.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -49,9 +52,10 @@ pub(super) struct UnreadBody {
     state: Shared,
     /// The client sent `Expect: 100-continue`, so reading would request a body that is not needed.
     expects_continue: bool,
+    is_http2: bool,
 }
 
-/// Wraps an unfinished HTTP/1 request body so that it can be drained. `first` is its prefetched
+/// Wraps an unfinished request body so that it can be drained. `first` is its prefetched
 /// chunk.
 pub(super) fn wrap(
     request: Request<Incoming>,
@@ -61,27 +65,29 @@ pub(super) fn wrap(
         return (request.map(|_| Body::empty()), None);
     }
     let is_http2 = request.version() == Version::HTTP_2;
-    if is_http2 && first.is_none() {
+    let is_small = request.body().size_hint().exact().is_some_and(|len| len <= DRAIN_MAX_BYTES);
+    let is_drained = !is_http2 || is_small;
+    if !is_drained && first.is_none() {
         return (request.map(Body::new), None);
     }
     let state = Arc::new(Mutex::new(State::InUse));
     let expects_continue = request.headers().contains_key(header::EXPECT);
-    let unread = UnreadBody { state: Arc::clone(&state), expects_continue };
+    let unread = UnreadBody { state: Arc::clone(&state), expects_continue, is_http2 };
     let request = request.map(|body| Body::new(DrainableBody { first, body: Some(body), state }));
-    // An HTTP/2 stream is reset instead.
-    (request, (!is_http2).then_some(unread))
+    (request, is_drained.then_some(unread))
 }
 
 impl UnreadBody {
     /// Drains the body if possible. Returns true if the connection can be reused.
     pub(super) async fn finish(self) -> bool {
         let state = std::mem::replace(&mut *self.state.lock(), State::InUse);
-        match state {
+        let has_ended = match state {
             State::Ended => true,
             State::InUse => false,
             State::Dropped(_) if self.expects_continue => false,
             State::Dropped(body) => drain(body).await,
-        }
+        };
+        has_ended || self.is_http2
     }
 }
 
