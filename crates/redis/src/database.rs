@@ -8,7 +8,7 @@ pub(crate) const OTHER_DATABASES: &[u8] = b"\xffdb";
 pub fn database_prefix(database: u8) -> Vec<u8> {
     match database {
         0 => Vec::new(),
-        number => [OTHER_DATABASES, format!("{number}/").as_bytes()].concat(),
+        number => [OTHER_DATABASES, itoa::Buffer::new().format(number).as_bytes(), b"/"].concat(),
     }
 }
 

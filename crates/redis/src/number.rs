@@ -6,6 +6,8 @@ use crate::error::{Error, Result};
 
 /// Redis's limit on the text of a floating-point number.
 const MAX_FLOAT_BYTES: usize = 5119;
+/// An `f64` holds every integer below this one.
+const EXACT_INTEGERS_END: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
 /// Parses a canonical decimal integer: no `+`, leading zeros or whitespace.
 pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
@@ -140,6 +142,20 @@ pub(crate) fn add_floats(left: &[u8], right: &[u8]) -> Result<Bytes> {
 
 /// Returns the shortest text that parses to the same score.
 pub(crate) fn score_text(score: f64) -> String {
+    // Each write of a compact sorted set formats all of its scores, which are mostly counts or times.
+    if (1.0..EXACT_INTEGERS_END).contains(&score.abs()) {
+        if score.fract() == 0.0 {
+            return itoa::Buffer::new().format(score as i64).to_owned();
+        }
+        let plain = score.to_string();
+        if plain.split_once('.').is_some_and(|(_, fraction)| fraction.len() < 7) {
+            return plain;
+        }
+    }
+    any_score_text(score)
+}
+
+fn any_score_text(score: f64) -> String {
     let scientific = format!("{score:e}");
     let Some((mantissa, exponent)) = scientific.split_once('e') else {
         return scientific.to_lowercase();
@@ -168,6 +184,17 @@ pub(crate) fn index_range(start: i64, end: i64, len: usize) -> std::ops::Range<u
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn counts_and_times_are_formatted_like_other_scores() {
+        for digits in ["0", "1", "15", "1234567", "17987654321234567", "9007199254740991"] {
+            for exponent in -24..24 {
+                let score: f64 = format!("{digits}e{exponent}").parse().unwrap();
+                assert_eq!(score_text(score), any_score_text(score));
+                assert_eq!(score_text(-score), any_score_text(-score));
+            }
+        }
+    }
 
     #[test]
     fn only_canonical_integers_within_64_bits_are_parsed() {

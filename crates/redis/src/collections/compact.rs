@@ -12,6 +12,7 @@ use crate::request::{LINE_END, parse_header};
 
 /// The usual size of the header and the line ends of a short item.
 pub(super) const ITEM_FRAMING_BYTES: usize = 8;
+const MIN_ITEM_BYTES: usize = b"$0\r\n\r\n".len();
 
 /// The type of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,8 +73,8 @@ pub(super) fn malformed() -> Error {
 }
 
 pub(crate) fn encode(items: &[Bytes]) -> Vec<u8> {
-    let capacity = items.iter().map(|item| item.len() + ITEM_FRAMING_BYTES).sum();
-    let mut value = Vec::with_capacity(capacity);
+    let item_bytes = items.iter().map(|item| header_len(item.len()) + item.len() + LINE_END.len());
+    let mut value = Vec::with_capacity(header_len(items.len()) + item_bytes.sum::<usize>());
     write_number(b'*', items.len(), &mut value);
     for item in items {
         write_bulk(b'$', item, &mut value);
@@ -81,11 +82,17 @@ pub(crate) fn encode(items: &[Bytes]) -> Vec<u8> {
     value
 }
 
+/// Returns the size of the line that announces `len` items or bytes.
+fn header_len(len: usize) -> usize {
+    let digits = len.max(1).ilog10() as usize + 1;
+    1 + digits + LINE_END.len()
+}
+
 /// Returns the items as slices of `value`, or `None` if it is not exactly one array of bulk strings.
 pub(super) fn decode(mut value: Bytes) -> Option<Vec<Bytes>> {
     let count = take_length(&mut value, b'*')?;
-    // The count is not trusted, so it reserves no memory.
-    let mut items = Vec::new();
+    // The count is not trusted, so it reserves no more than the value can hold.
+    let mut items = Vec::with_capacity(count.min(value.len() / MIN_ITEM_BYTES));
     for _ in 0..count {
         let len = take_length(&mut value, b'$')?;
         if len.saturating_add(LINE_END.len()) > value.len() {

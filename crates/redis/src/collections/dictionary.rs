@@ -52,7 +52,9 @@ impl Dictionary {
         let form = match stored {
             Stored::Large(elements, map) => Form::Large(elements, map),
             Stored::Compact(items) if collection_type == Type::Hash => {
-                Form::Compact(paired(items).ok_or_else(compact::malformed)?.collect())
+                let mut fields = IndexMap::with_capacity(items.len() / 2);
+                fields.extend(paired(items).ok_or_else(compact::malformed)?);
+                Form::Compact(fields)
             }
             Stored::Compact(mut members) => {
                 // A value from the REST API can have any order.

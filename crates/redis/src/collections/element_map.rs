@@ -82,7 +82,10 @@ pub(super) struct ElementMap {
 }
 
 fn start_of(position: u64) -> Vec<u8> {
-    [&[TAG], &position.to_be_bytes()[size_of::<u64>() - POSITION_BYTES..]].concat()
+    let mut start = Vec::with_capacity(MAX_SUBKEY_BYTES);
+    start.push(TAG);
+    start.extend_from_slice(&position.to_be_bytes()[size_of::<u64>() - POSITION_BYTES..]);
+    start
 }
 
 fn position_of(subkey: &[u8]) -> u64 {
@@ -90,12 +93,15 @@ fn position_of(subkey: &[u8]) -> u64 {
 }
 
 pub(super) fn subkey(field: &[u8]) -> Vec<u8> {
-    let start = start_of(xxh3_64(field) % POSITIONS);
+    let mut subkey = start_of(xxh3_64(field) % POSITIONS);
     if field.len() > MAX_SHORT_FIELD_BYTES {
-        [&start[..], &[LONG_FIELD], &Sha256::digest(field)[..]].concat()
+        subkey.push(LONG_FIELD);
+        subkey.extend_from_slice(&Sha256::digest(field)[..]);
     } else {
-        [&start[..], &[SHORT_FIELD], field].concat()
+        subkey.push(SHORT_FIELD);
+        subkey.extend_from_slice(field);
     }
+    subkey
 }
 
 impl ElementMap {
@@ -104,9 +110,12 @@ impl ElementMap {
         elements: &ElementStore,
         field: &[u8],
     ) -> Result<Option<Bytes>> {
-        let subkey = Bytes::from(subkey(field));
+        let subkey = subkey(field);
         let Some(stored) = elements.get(keyspace, &subkey)? else { return Ok(None) };
-        Ok(Some(Pair::decode(&subkey, stored)?.value))
+        if field.len() <= MAX_SHORT_FIELD_BYTES {
+            return Ok(Some(stored));
+        }
+        Ok(Some(Pair::decode(&Bytes::from(subkey), stored)?.value))
     }
 
     /// Stores a field. `old_len` is the length of its current value, if it has one.

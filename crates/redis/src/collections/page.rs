@@ -115,6 +115,7 @@ pub(super) struct Part {
     pub(super) page: Page,
 }
 
+#[derive(Clone)]
 pub(super) struct Page {
     /// It is 0 for a leaf.
     pub(super) height: u8,
@@ -168,7 +169,12 @@ impl Page {
     }
 
     pub(super) fn borrowed_items(&self) -> Result<Vec<ItemRef<'_>>> {
-        self.slots().map(|slot| Ok(slot?.item)).collect()
+        // A corrupt page can state any length.
+        let mut items = Vec::with_capacity(self.len.min(self.end()));
+        for slot in self.slots() {
+            items.push(slot?.item);
+        }
+        Ok(items)
     }
 
     pub(super) fn items(&self) -> Result<Vec<Item>> {

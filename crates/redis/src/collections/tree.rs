@@ -29,6 +29,7 @@ use crate::keyspace::Keyspace;
 const TAG: u8 = b'p';
 /// A page number from this one on is stored as 0xFF and 8 bytes, which keeps the order.
 const FIRST_LONG_PAGE: u64 = 0xFF << 32;
+const MAX_SUBKEY_BYTES: usize = 1 + size_of::<u32>() + 1 + size_of::<u64>();
 const ROOT: u64 = 0;
 /// A save deletes this many freed pages with consecutive numbers, and leaves the others to the sweep.
 const MAX_DELETED_PAGES: usize = 16;
@@ -281,11 +282,12 @@ impl Tree {
         number: u64,
         positions: &Range<usize>,
     ) -> Result<()> {
-        let page = &self.pages[&number];
+        let page = self.pages[&number].clone();
         let height = page.height;
-        let mut kept = Vec::new();
+        let items = page.borrowed_items()?;
+        let mut kept = Vec::with_capacity(items.len());
         let mut end = 0;
-        for mut item in page.items()? {
+        for mut item in items {
             let start = end;
             end += item.weight;
             let removed =
@@ -304,7 +306,7 @@ impl Tree {
             }
             kept.push(item);
         }
-        self.pages.insert(number, Page::from_items(height, &kept));
+        self.pages.insert(number, Page::new(height, &kept));
         Ok(())
     }
 
@@ -333,13 +335,16 @@ impl Tree {
     }
 
     fn subkey(&self, page: u64) -> Vec<u8> {
-        let tree = self.number.to_be_bytes();
-        let page_bytes = page.to_be_bytes();
+        let mut subkey = Vec::with_capacity(MAX_SUBKEY_BYTES);
+        subkey.push(TAG);
+        subkey.extend_from_slice(&self.number.to_be_bytes());
         if page < FIRST_LONG_PAGE {
-            [&[TAG][..], &tree, &page_bytes[3..]].concat()
+            subkey.extend_from_slice(&page.to_be_bytes()[3..]);
         } else {
-            [&[TAG][..], &tree, &[0xFF], &page_bytes].concat()
+            subkey.push(0xFF);
+            subkey.extend_from_slice(&page.to_be_bytes());
         }
+        subkey
     }
 
     /// Checking the height ends every descent, even through corrupt pages.
@@ -372,7 +377,7 @@ impl Tree {
                 let next = next?;
                 let next_start = path.start + child.item.weight;
                 let is_before_next = match target {
-                    Target::Key(key) => key < next.item.key,
+                    Target::Key(key) => compare_keys(key, next.item.key).is_lt(),
                     Target::Position(position) => position < next_start,
                 };
                 if is_before_next {
@@ -418,12 +423,16 @@ impl Tree {
             let Slot { item: child, span } = branch.slot_at(offset)?;
             let change = added_weight - weight_of(&new_siblings).cast_signed();
             let weight = child.weight.checked_add_signed(change).ok_or_else(corrupt)?;
-            let mut children = Vec::new();
-            if !is_empty {
-                children.push(ItemRef { weight, ..child });
+            let child = ItemRef { weight, ..child };
+            page = if is_empty {
+                branch.replaced(span, &[])
+            } else if new_siblings.is_empty() {
+                branch.replaced(span, &[child])
+            } else {
+                let mut children = vec![child];
                 children.extend(new_siblings.iter().map(Item::borrowed));
-            }
-            page = branch.replaced(span, &children);
+                branch.replaced(span, &children)
+            };
             number = parent;
         }
         if fits_root(&page) {
@@ -460,7 +469,8 @@ impl Tree {
         number: u64,
     ) -> Result<()> {
         let height = self.pages[&number].height;
-        let mut children = self.pages[&parent].items()?;
+        let branch = self.pages[&parent].clone();
+        let mut children = branch.borrowed_items()?;
         let index = children.iter().position(|child| child.number == number).ok_or_else(corrupt)?;
         for right_index in index.max(1)..children.len().min(index + 2) {
             let left = children[right_index - 1].number;
@@ -470,13 +480,13 @@ impl Tree {
             }
             self.load(keyspace, left, height)?;
             self.load(keyspace, right, height)?;
-            let separator = &children[right_index].key;
+            let separator = children[right_index].key;
             if let Some(merged) = self.pages[&left].merged(separator, &self.pages[&right])? {
                 self.pages.insert(left, merged);
                 self.free_page(right);
                 let removed = children.remove(right_index);
                 children[right_index - 1].weight += removed.weight;
-                self.pages.insert(parent, Page::from_items(height + 1, &children));
+                self.pages.insert(parent, Page::new(height + 1, &children));
                 break;
             }
         }
@@ -535,6 +545,16 @@ const fn fits_root(page: &Page) -> bool {
     if page.height == 0 { !page.exceeds_size_limit() } else { !page.needs_split() }
 }
 
+/// Orders keys by their bytes. Most differ in their leading score or time, which needs no call of `memcmp`.
+#[inline]
+fn compare_keys(left: &[u8], right: &[u8]) -> Ordering {
+    let mut leading_bytes = left.iter().zip(right).take(size_of::<u64>());
+    match leading_bytes.find(|(left, right)| left != right) {
+        Some((left_byte, right_byte)) => left_byte.cmp(right_byte),
+        None => left.cmp(right),
+    }
+}
+
 /// The place of a key in a leaf.
 struct Place<'a> {
     /// The total weight of the items with smaller keys.
@@ -548,7 +568,7 @@ fn search<'a>(leaf: &'a Page, key: &[u8]) -> Result<Place<'a>> {
     let mut position = 0_usize;
     for slot in leaf.slots() {
         let Slot { item, span } = slot?;
-        match item.key.cmp(key) {
+        match compare_keys(item.key, key) {
             Ordering::Less => position = position.saturating_add(item.weight),
             Ordering::Equal => return Ok(Place { position, span, found: Some(item) }),
             Ordering::Greater => {
