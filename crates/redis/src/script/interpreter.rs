@@ -12,14 +12,17 @@ use mlua::{Function, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Val
 use super::cache::ENTRY_BYTES;
 use super::dispatch::{Dispatcher, Request, Writes};
 use super::library;
-use super::limits::{Limits, out_of_memory};
+use super::limits::{Limits, out_of_memory, without_memory_limit};
 use super::values::{self, ReplyBuilder};
+use crate::ITEM_BYTES;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::reply::Reply;
 
 /// The total size of the texts of the scripts that stay compiled.
 const COMPILED_BYTES: usize = 2 << 20;
+/// `KEYS` or `ARGV` of up to this size count against the memory limit only once they are complete.
+const SMALL_INPUT_BYTES: usize = 16 << 10;
 
 /// One run of a script.
 #[derive(Clone, Copy)]
@@ -129,27 +132,39 @@ impl Interpreter {
         run: Run<'_>,
         dispatcher: &mut Dispatcher<'_, '_>,
     ) -> mlua::Result<Reply> {
-        let keys = self.string_sequence(run.keys)?;
-        let arguments = self.string_sequence(run.arguments)?;
         let has_one_line = memchr::memchr2(b'\r', b'\n', run.code.trim_ascii_end()).is_none();
-        self.limits.adapt_hook(&self.lua)?;
         let (resp, result, message, line): (Option<u8>, Value, Option<LuaString>, Option<usize>) =
             self.lua.scope(|scope| {
-                let dispatch =
+                // The scope holds the interpreter's lock, which each of these steps would take.
+                let keys = self.input_table(run.keys)?;
+                let arguments = self.input_table(run.arguments)?;
+                self.limits.adapt_hook(&self.lua)?;
+                let dispatch = without_memory_limit(&self.lua, || {
                     scope.create_function_mut(|lua, (resp, is_check, count, values)| {
                         dispatcher.dispatch(
                             lua,
                             &self.limits,
                             &Request { resp, is_check, count, values },
                         )
-                    })?;
+                    })
+                })?;
                 self.run.call((function, keys, arguments, dispatch, has_one_line))
             })?;
         let Some(resp) = resp else { return Err(mlua::Error::external(out_of_memory())) };
         if let Some(message) = message {
             return Ok(Reply::Error(raised_error(&message.to_string_lossy(), run.hash, line)));
         }
-        ReplyBuilder::new(&self.lua, &self.limits, values::protocol(resp)).build(&result)
+        let builder = ReplyBuilder::new(&self.lua, &self.limits, values::protocol(resp));
+        // The builder allocates only the names of the fields that it looks for.
+        without_memory_limit(&self.lua, || builder.build(&result))
+    }
+
+    fn input_table(&self, strings: &[Bytes]) -> mlua::Result<Table> {
+        let bytes: usize = strings.iter().map(|string| string.len() + ITEM_BYTES).sum();
+        if bytes > SMALL_INPUT_BYTES {
+            return self.string_sequence(strings);
+        }
+        without_memory_limit(&self.lua, || self.string_sequence(strings))
     }
 
     fn string_sequence(&self, strings: &[Bytes]) -> mlua::Result<Table> {

@@ -30,6 +30,8 @@ const INSTRUCTIONS_PER_CHECK: u32 = 100;
 /// A heap of this size can have strings whose comparison takes more than 100 ms.
 const LARGE_HEAP_BYTES: usize = 10 << 20;
 const LARGE_HEAP_INSTRUCTIONS_PER_CHECK: u32 = 4;
+/// Reading the clock takes longer than most steps of a library's loop.
+const STEPS_PER_CHECK: usize = 8;
 
 pub(super) fn out_of_memory() -> Error {
     Error::fatal(format_args!(
@@ -47,6 +49,20 @@ pub(super) fn check_buffer(bytes: usize) -> mlua::Result<()> {
     Ok(())
 }
 
+/// Runs `work`, which must allocate little, before or after a script. Under a memory limit, `mlua`
+/// wraps each allocation in a protected call, which costs several times as much.
+///
+/// A function that a script calls must not use it: a stack overflow could leave the limit lifted.
+pub(super) fn without_memory_limit<T>(
+    lua: &Lua,
+    work: impl FnOnce() -> mlua::Result<T>,
+) -> mlua::Result<T> {
+    let limit = lua.set_memory_limit(0)?;
+    let result = work();
+    lua.set_memory_limit(limit)?;
+    result
+}
+
 /// The end of a script's time, with the clock that measures it.
 struct Timer {
     clock: Clock,
@@ -59,6 +75,8 @@ pub(super) struct Limits {
     timer: Mutex<Option<Timer>>,
     /// The running script has reached [`LARGE_HEAP_BYTES`].
     has_large_heap: AtomicBool,
+    /// The calls of [`Self::check`] since the latest full check.
+    unchecked_steps: AtomicUsize,
     /// The memory use at which the next full garbage collection is due.
     collect_at_bytes: AtomicUsize,
     /// The memory that the running script may use beyond [`MAX_MEMORY_BYTES`].
@@ -79,7 +97,7 @@ impl Limits {
         // Only a global hook also runs in coroutines.
         lua.set_global_hook(triggers, move |lua, _| {
             limits.adapt_hook(lua)?;
-            limits.check(lua)?;
+            limits.check_now(lua)?;
             Ok(VmState::Continue)
         })
     }
@@ -98,7 +116,7 @@ impl Limits {
         if self.has_large_heap.load(Relaxed) {
             self.set_hook(lua, LARGE_HEAP_INSTRUCTIONS_PER_CHECK)?;
         }
-        self.check(lua)
+        self.check_now(lua)
     }
 
     /// Applies the deadline of `keyspace` to the next script.
@@ -141,11 +159,23 @@ impl Limits {
         }
     }
 
-    /// Fails after the deadline, and collects garbage if that is due.
+    /// Like [`Self::check_now`], for one step of a loop. With a small heap, few steps read the clock.
     ///
     /// Every loop that creates Lua strings calls this. Lua 5.1 hashes only a sample of a long
     /// string, so the time to create many similar strings is quadratic.
     pub(super) fn check(&self, lua: &Lua) -> mlua::Result<()> {
+        let steps = self.unchecked_steps.load(Relaxed) + 1;
+        let small_heap_bytes = LARGE_HEAP_BYTES.min(self.collect_at_bytes.load(Relaxed));
+        if steps >= STEPS_PER_CHECK || lua.used_memory() > small_heap_bytes {
+            return self.check_now(lua);
+        }
+        self.unchecked_steps.store(steps, Relaxed);
+        Ok(())
+    }
+
+    /// Fails after the deadline, and collects garbage if that is due.
+    pub(super) fn check_now(&self, lua: &Lua) -> mlua::Result<()> {
+        self.unchecked_steps.store(0, Relaxed);
         if self.is_overdue() {
             return Err(mlua::Error::runtime("time limit"));
         }

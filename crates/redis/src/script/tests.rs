@@ -198,6 +198,23 @@ fn loop_reads_clock_rarely() {
 }
 
 #[test]
+fn conversion_of_long_reply_reads_clock_rarely() {
+    let mut server = Server::with_clock(Duration::from_millis(1));
+    server.send(&format!("rpush list {}", "item ".repeat(1000)));
+    assert_eq!(server.eval("return #redis.call('lrange', 'list', 0, -1)"), ":1000");
+}
+
+#[test]
+fn memory_limit_holds_after_inputs_of_any_size() {
+    let mut server = untimed_server();
+    let greedy = "local s = ARGV[1] while #s < 2^27 do s = s .. s end";
+    for len in [1, 1 << 20] {
+        let reply = server.call(&["eval", greedy, "1", "key", &"x".repeat(len)]);
+        assert!(reply.contains("nothing was changed"), "{reply}");
+    }
+}
+
+#[test]
 fn script_that_moves_to_own_thread_takes_effect_once() {
     for work in ["for i = 1, 5000 do end", "pcall(string.rep, 'x', 6e6)"] {
         let mut server = Server::with_clock(Duration::from_millis(1));

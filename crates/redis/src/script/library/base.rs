@@ -36,7 +36,7 @@ pub(in crate::script) fn compile(
 /// `loadstring(code, name, globals)` returns a function, or `nil` and a message.
 fn loadstring(call: &Invocation<'_>) -> Outcome {
     // Compiling cannot be interrupted.
-    call.check_limits()?;
+    call.limits.check_now(call.lua)?;
     let code = call.string(1)?;
     let code = code.as_bytes();
     if code.len() > MAX_SCRIPT_BYTES {
