@@ -12,7 +12,7 @@ use mutex::Mutex;
 use replication::Position;
 use tokio::sync::Notify;
 
-use crate::store::overlay::Tail;
+use crate::store::tail::Tail;
 
 /// The watches of a node. Clones share them.
 #[derive(Clone, Default)]

@@ -35,7 +35,7 @@
 //!
 //! **Invariant:** durable before visible. A reader sees nothing that a crash of this node could
 //! undo, and a strong reader nothing that the loss of a minority could.
-//! **Invariant:** the engine holds only committed entries; the rest is in the overlay.
+//! **Invariant:** the engine holds only committed entries; the rest is in the tail.
 //! **Invariant:** readers and slow replicas never wait for or block the driver.
 //!
 //! `docs/design/replica-anomalies.md` maps known failures of replicated stores to their tests;

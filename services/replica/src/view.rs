@@ -12,7 +12,7 @@ use replication::{Epoch, Epochs, Hash, Head, Index, MemberId, Position, Progress
 
 use crate::config::Role;
 use crate::store::engine::{Engine, EngineError, Snapshot};
-use crate::store::overlay::Overlay;
+use crate::store::unapplied::Unapplied;
 
 /// A consistent snapshot of this node's state.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ pub(crate) struct View {
     pub(crate) commit: Index,
     pub(crate) epochs: Arc<Epochs>,
     pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) overlay: Overlay,
+    pub(crate) unapplied: Unapplied,
     /// The engine is so far behind that this replica must receive no further entries for now.
     pub(crate) is_backlogged: bool,
     /// The reason why this node has stopped accepting writes or replicating.
@@ -189,7 +189,7 @@ impl View {
             commit: Index::ZERO,
             epochs: Arc::default(),
             engine,
-            overlay: Overlay::default(),
+            unapplied: Unapplied::default(),
             is_backlogged: false,
             fault: None,
             quarantine: None,
@@ -228,8 +228,8 @@ impl View {
 
     /// Returns the record of `key` and, if it may be uncommitted, the index that wrote it.
     pub(crate) fn get(&self, key: &[u8]) -> Result<(Option<Record>, Option<Index>), EngineError> {
-        match self.overlay.get(key, self.visible.index) {
-            Some((index, record)) => Ok((record.cloned(), Some(index))),
+        match self.unapplied.get(key, self.visible.index) {
+            Some((index, record)) => Ok((record, Some(index))),
             None => Ok((self.engine.get(key)?, None)),
         }
     }
@@ -240,10 +240,10 @@ impl View {
         snapshot: &dyn Snapshot,
         key: &Bytes,
     ) -> Result<(Option<Record>, Option<Index>), EngineError> {
-        match self.overlay.get(key, self.visible.index) {
-            // The engine may have overtaken the overlay, and then takes precedence.
+        match self.unapplied.get(key, self.visible.index) {
+            // The engine may have overtaken the view, and then takes precedence.
             Some((index, record)) if index > snapshot.applied().head.index() => {
-                Ok((record.cloned(), Some(index)))
+                Ok((record, Some(index)))
             }
             Some(_) | None => Ok((snapshot.get(key)?, None)),
         }
@@ -262,22 +262,22 @@ impl View {
         now_ms: u64,
     ) -> Result<(Page, Position), EngineError> {
         let at = snapshot.applied().head.position;
-        // The engine may have overtaken the overlay, and then takes precedence.
-        let newer = self.overlay.range(&range.start, self.visible.index);
-        let mut newer = newer.filter(|(_, (index, _))| at.index < *index).peekable();
+        let newer =
+            self.unapplied.range(&range.prefix, range.start.clone(), at.index, self.visible.index);
+        let mut newer = newer.peekable();
         let mut older = snapshot.records_with_prefix(&range.prefix, range.start.clone()).peekable();
         let merged = std::iter::from_fn(|| {
             let take_newer = match (newer.peek(), older.peek()) {
-                (Some((new, _)), Some(Ok((old, _)))) if *new == old => {
+                (Some((new, _)), Some(Ok((old, _)))) if new == old => {
                     older.next();
                     true
                 }
-                (Some((new, _)), Some(Ok((old, _)))) => *new < old,
+                (Some((new, _)), Some(Ok((old, _)))) => new < old,
                 (Some(_), None) => true,
                 (_, Some(Err(_))) | (None, _) => false,
             };
             if take_newer {
-                newer.next().map(|(key, (_, record))| Ok((key.clone(), record.cloned())))
+                newer.next().map(Ok)
             } else {
                 Some(older.next()?.map(|(key, record)| (key, Some(record))))
             }

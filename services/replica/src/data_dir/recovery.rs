@@ -14,7 +14,7 @@ use crate::log::{self, GROUP, Log, READ_BYTES};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, Engine};
-use crate::store::overlay::Tail;
+use crate::store::tail::Tail;
 
 const CORRUPT_STATE: &str = "the stored state is corrupt, and the log has been compacted too far to rebuild it. Keep this \
  data directory. Restore a backup into a new directory, or make another member the primary and \

@@ -65,14 +65,14 @@ impl<'a> Appended<'a> {
 
     /// Returns a view for range reads of the keys with `prefix`.
     fn view(&mut self, prefix: &[u8]) -> View {
-        // The overlay has only sealed entries.
+        // The tail has only sealed entries.
         if self.driver.turn.entry.has_key_with_prefix(prefix) {
             self.driver.seal_shared_entry();
         }
         let Driver { tail, core, engine, .. } = &mut *self.driver;
-        let overlay = tail.overlay();
+        let unapplied = tail.unapplied();
         let visible = core.head().position;
-        View { overlay, visible, ..View::empty(Arc::clone(engine)) }
+        View { unapplied, visible, ..View::empty(Arc::clone(engine)) }
     }
 }
 

@@ -64,7 +64,7 @@ use crate::store::disk_space::DiskSpace;
 use crate::store::elements;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{DecodedEntry, Engine, EngineError};
-use crate::store::overlay::Tail;
+use crate::store::tail::Tail;
 use crate::time::GroupTime;
 use crate::view::{KeyStatistics, Quarantine, View, ViewSignals, position_at};
 use crate::write::AckOutcome;
@@ -501,7 +501,7 @@ impl Driver {
     }
 
     /// Sends committed entries to the apply thread. One batch at a time and a minimum interval make
-    /// batches larger and so cheaper. Meanwhile, readers find the entries in the overlay.
+    /// batches larger and so cheaper. Meanwhile, readers find the entries in the tail.
     fn send_apply_batch(&mut self) {
         self.is_batch_delayed = false;
         let through = self.tail.parts.boundary(self.core.commit().min(self.core.durable()));
@@ -526,7 +526,7 @@ impl Driver {
 
     fn on_apply_result(&mut self, result: ApplyResult) -> Result<()> {
         match result {
-            // Keep the skipped entries in the overlay for readers.
+            // Keep the skipped entries in the tail for readers.
             ApplyResult::Applied { .. } if self.is_unrecoverable => (),
             ApplyResult::Applied { through, mismatch } => {
                 self.on_applied(through);
@@ -580,7 +580,7 @@ impl Driver {
             commit,
             epochs: Arc::clone(&self.epochs),
             engine: Arc::clone(&self.engine),
-            overlay: self.tail.overlay(),
+            unapplied: self.tail.unapplied(),
             is_backlogged: self.is_backlogged(),
             fault: self.fault.clone().or_else(|| self.conflict_reason()),
             quarantine: self.quarantine,

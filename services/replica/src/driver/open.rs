@@ -31,7 +31,7 @@ use crate::store::apply::{ApplyThread, DigestHistory};
 use crate::store::disk_space::DiskSpace;
 use crate::store::elements;
 use crate::store::engine::{DecodedEntry, Engine};
-use crate::store::overlay::Tail;
+use crate::store::tail::Tail;
 use crate::time::GroupTime;
 use crate::view::{Quarantine, View, ViewSignals};
 

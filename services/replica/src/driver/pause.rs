@@ -113,7 +113,7 @@ impl Driver {
         }
         self.seal_shared_entry();
         let view = View {
-            overlay: self.tail.overlay(),
+            unapplied: self.tail.unapplied(),
             visible: self.core.head().position,
             ..View::empty(Arc::clone(&self.engine))
         };

@@ -14,7 +14,7 @@ use super::Driver;
 use super::primary::write_error;
 use crate::config::Replication;
 use crate::store::engine::{DecodedEntry, Engine, EngineError};
-use crate::store::overlay::Tail;
+use crate::store::tail::Tail;
 use crate::write::{AcceptedWrite, Outcome, WriteError};
 
 /// Maximum time for which a fence pauses writes. After that the slots stay, and the move is

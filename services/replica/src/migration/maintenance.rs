@@ -145,7 +145,7 @@ async fn import(replica: &ReplicaHandle, groups: &Groups, arrival: Arrival) {
         if !is_next || view.epoch != importer.epoch() {
             break;
         }
-        // A view keeps its engine and overlay alive, and a step can take hours.
+        // A view keeps its engine and entries alive, and a step can take hours.
         drop(view);
         importer.advance().await;
     }

@@ -109,11 +109,11 @@ impl LocalState {
         let mut applied = base.applied().clone();
         let mut digest = Digest::from_root(base.root());
         let mut changes = BTreeMap::new();
-        for (key, (index, record)) in view.overlay.range(&Bound::Unbounded, view.visible.index) {
-            if index > applied.head.index() {
-                digest.replace(key, base.get(key)?.as_ref(), record);
-                changes.insert(key.clone(), record.cloned());
-            }
+        let after = applied.head.index();
+        for (key, record) in view.unapplied.range(&[], Bound::Unbounded, after, view.visible.index)
+        {
+            digest.replace(&key, base.get(&key)?.as_ref(), record.as_ref());
+            changes.insert(key, record);
         }
         if view.visible.index > applied.head.index() {
             applied.head.position = view.visible;

@@ -48,13 +48,9 @@ pub(crate) async fn count_keys(replica: ReplicaHandle, stop: CancellationToken) 
 /// heavy write load, they may lack the entries that the engine has not applied yet.
 pub(crate) fn visible_counts(view: &View) -> Option<KeyCounts> {
     let (applied, counts) = view.engine.key_counts()?;
-    let unapplied = view.overlay.range(&Bound::Unbounded, view.visible.index);
-    let mut unapplied: Vec<_> = unapplied.take(MAX_UNAPPLIED_KEYS + 1).collect();
-    if unapplied.len() > MAX_UNAPPLIED_KEYS {
-        return Some(counts);
-    }
-    unapplied.retain(|(_, (index, _))| *index > applied);
-    if unapplied.is_empty() {
+    let unapplied = view.unapplied.range(&[], Bound::Unbounded, applied, view.visible.index);
+    let unapplied: Vec<_> = unapplied.take(MAX_UNAPPLIED_KEYS + 1).collect();
+    if unapplied.len() > MAX_UNAPPLIED_KEYS || unapplied.is_empty() {
         return Some(counts);
     }
     let snapshot = match view.engine.snapshot() {
@@ -62,10 +58,10 @@ pub(crate) fn visible_counts(view: &View) -> Option<KeyCounts> {
         _ => return view.engine.key_counts().map(|(_, newer_counts)| newer_counts),
     };
     let mut counts = counts;
-    for (key, (_, new)) in unapplied {
+    for (key, new) in &unapplied {
         let old = snapshot.get(key).ok()?;
         let footprint = |record| Footprint::of(key, record);
-        counts.replace(key, old.as_ref().map(footprint), new.map(footprint));
+        counts.replace(key, old.as_ref().map(footprint), new.as_ref().map(footprint));
     }
     Some(counts)
 }

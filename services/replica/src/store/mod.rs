@@ -1,4 +1,4 @@
-//! The key-value state. Logged entries wait in the [`overlay`] until they are committed, and the
+//! The key-value state. Logged entries wait in the [`tail`] until they are committed, and the
 //! [`apply`] thread then writes them to the [`engine`].
 
 pub(crate) mod ancestors;
@@ -8,6 +8,7 @@ pub(crate) mod disk_space;
 pub(crate) mod elements;
 pub(crate) mod engine;
 pub(crate) mod idempotency;
-pub(crate) mod overlay;
 pub(crate) mod repair;
+pub(crate) mod tail;
+pub(crate) mod unapplied;
 pub(crate) mod verify;

@@ -229,7 +229,7 @@ async fn listing_of_stored_keys_ends_exactly_with_prefix() {
     for key in ["a", "a%FF", "a%FF%FF", "a%FF%FFz", "b", "%FF", "%FF%FF"] {
         send(http().put(format!("{}/v1/kv/{key}", node.url)).body("x")).await;
     }
-    // After a restart, the engine has all keys, and the overlay has none.
+    // After a restart, the engine has all keys, and the tail has none.
     node.stop().await;
     let node = start_standalone(dir.path()).await;
     for (query, count) in [
