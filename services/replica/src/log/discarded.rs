@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use replication::{Entry, Hash, Position, discarded, wire};
+use storage::{FileSystem as _, RealFileSystem};
 
 /// Size at which a new file is started.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -61,7 +62,7 @@ impl Discarded {
         if changed.is_empty() {
             return Ok(());
         }
-        std::fs::create_dir_all(&self.dir)?;
+        RealFileSystem.create_dir_all(&self.dir)?;
         let path = self.dir.join("entries");
         if path.metadata().is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
             std::fs::rename(&path, self.unused_archive_name())?;

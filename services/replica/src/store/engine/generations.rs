@@ -5,15 +5,15 @@
 //! [`CopyPurpose`] is an install that can be resumed. Any other directory is removed at startup.
 
 use std::fs;
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use chassis::problem::chain;
 use mutex::{Mutex, MutexGuard};
+use storage::{FileSystem as _, RealFileSystem};
 
 use super::fjall::Store;
-use super::{Applied, Engine, EngineError, Result, io_error};
+use super::{Applied, Engine, EngineError, Result, io_error, sync_dir};
 
 const CURRENT: &str = "CURRENT";
 const NAME_PREFIX: &str = "state-";
@@ -60,7 +60,9 @@ pub(crate) struct Generations {
 impl Generations {
     /// Opens the current generation, creating it on the first start, and removes the others.
     pub(crate) fn open(dir: PathBuf, group: &str, cache_bytes: u64) -> Result<(Self, Store)> {
-        fs::create_dir_all(&dir).map_err(io_error("create", &dir))?;
+        RealFileSystem.create_dir_all(&dir).map_err(io_error("create", &dir))?;
+        // A killed process may have replaced `CURRENT` without a sync.
+        sync_dir(&dir)?;
         let existing = Self::names_in(&dir);
         let recorded = read_name(&dir.join(CURRENT)).filter(|name| existing.contains(name));
         let current = match (&recorded, existing.as_slice()) {
@@ -191,15 +193,9 @@ impl Generations {
 
     fn write_current(&self, name: &str) -> Result<()> {
         let path = self.dir.join(CURRENT);
-        let temporary = self.dir.join("CURRENT.new");
-        let write = || -> io::Result<()> {
-            let mut file = fs::File::create(&temporary)?;
-            file.write_all(name.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)?;
-            fs::File::open(&self.dir)?.sync_all()
-        };
-        write().map_err(io_error("write", &path))
+        // The generation's directory must be durable before the file that names it.
+        sync_dir(&self.dir)?;
+        RealFileSystem.replace_file(&path, name.as_bytes()).map_err(io_error("write", &path))
     }
 
     /// Sets or clears the quarantine marker, on a best-effort basis.
@@ -210,9 +206,10 @@ impl Generations {
         } else if path.exists() {
             fs::remove_file(&path).map_err(io_error("remove", &path))
         } else {
-            Ok(())
+            return;
         };
-        if let Err(error) = done {
+        // The content needs no sync, because an empty marker also counts.
+        if let Err(error) = done.and_then(|()| sync_dir(&self.dir)) {
             tracing::warn!(
                 error = chain(&error),
                 is_quarantined,

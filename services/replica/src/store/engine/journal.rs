@@ -90,6 +90,8 @@ pub(super) fn clear(dir: &Path) -> io::Result<()> {
     let Some(path) = journals.pop() else { return Ok(()) };
     for sealed in journals {
         fs::remove_file(sealed)?;
+        // A sealed journal must not reappear without the batches that followed it.
+        fs::File::open(dir)?.sync_all()?;
     }
     let file = OpenOptions::new().write(true).open(&path)?;
     file.set_len(0)?;

@@ -364,3 +364,8 @@ pub(crate) fn io_error(
     let path = path.to_owned();
     move |source| EngineError::Io { action, path, source }
 }
+
+/// Makes the names in a directory durable.
+fn sync_dir(dir: &Path) -> Result<()> {
+    std::fs::File::open(dir).and_then(|file| file.sync_all()).map_err(io_error("sync", dir))
+}

@@ -99,7 +99,7 @@ fn require_file(path: PathBuf) -> Result<()> {
 }
 
 /// Lists a directory. fjall reports one that cannot be listed.
-fn list(dir: PathBuf) -> impl Iterator<Item = PathBuf> {
+pub(super) fn list(dir: PathBuf) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 

@@ -13,6 +13,7 @@
 
 mod census;
 mod checkpoint;
+mod directories;
 mod dirty;
 mod gaps;
 mod garbage;
@@ -129,6 +130,7 @@ impl OpenDatabase {
         compaction: Compaction,
     ) -> Result<(Self, Metadata)> {
         integrity::check_keyspaces(dir)?;
+        directories::sync_manifests(dir)?;
         // Stay within the descriptors that connections leave free. fjall's default is 900.
         let open_tables = (client::descriptors::limit() / 16).clamp(10, 900);
         let open = || {
@@ -148,6 +150,7 @@ impl OpenDatabase {
             opened => opened?,
         };
         let keyspace = database.keyspace("state", keyspace_options)?;
+        directories::sync_keyspace_names(dir)?;
         let metadata = Metadata::read(&database.snapshot(), &keyspace)?;
         let metadata = metadata.unwrap_or_else(|| Metadata::empty(group));
         let table = Arc::new(Table::new(StoredState::pin(&database, &keyspace), metadata.clone()));
