@@ -13,7 +13,7 @@ use crate::deadline::{Deadline, Thread, needs_own_thread};
 use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, NoStore, ReadBudget, Store};
 use crate::pubsub::{Message, PubSubUpdate};
-use crate::reply::{Reply, check_size};
+use crate::reply::Reply;
 use crate::script::ScriptCall;
 use crate::shared::Shared;
 use crate::slow_log::SlowCommand;
@@ -145,7 +145,10 @@ impl Work {
     fn run(&self, keyspace: &mut Keyspace<'_>, shared: &Shared) -> Result<Reply> {
         match self {
             Self::Reply(reply) => Ok(reply.clone()),
-            Self::Call(call) => call.run(keyspace),
+            Self::Call(call) => {
+                call.check_capacity(keyspace)?;
+                call.run(keyspace)
+            }
             Self::Script(call) => call.run(shared.scripts.as_ref(), keyspace),
             Self::Watch(watched) => {
                 for key in watched {
@@ -180,7 +183,7 @@ fn run_transaction(
             Err(error) => Reply::Error(error),
         };
         reply_bytes += reply.bytes();
-        check_size(reply_bytes)?;
+        keyspace.allowance.check_reply(reply_bytes)?;
         replies.push(reply);
     }
     Ok(Reply::Array(replies))
@@ -263,11 +266,15 @@ impl Output {
     }
 
     /// Reserves the node's memory for `reply`, before the changes of its command are kept.
-    fn reserve_for(&mut self, reply: &Reply, store: &mut dyn Store) -> Result<()> {
+    fn reserve_for(&mut self, reply: &Reply, keyspace: &mut Keyspace<'_>) -> Result<()> {
         let bytes = reply.bytes();
-        check_size(bytes)?;
+        keyspace.allowance.check_reply(bytes)?;
         self.replies.reserve(bytes.min(RUN_BYTES));
-        if store.reserve(self.replies.len() + bytes) { Ok(()) } else { Err(Error::out_of_memory()) }
+        if keyspace.store.reserve(self.replies.len() + bytes) {
+            Ok(())
+        } else {
+            Err(Error::out_of_memory())
+        }
     }
 
     fn add_slow_command(&mut self, unit: &Unit, wall_ms: u64, duration: Duration) {
@@ -317,6 +324,15 @@ impl Batch {
     pub fn arguments(&self) -> &[Bytes] {
         let [Unit { work: Work::Call(call), .. }] = &self.units[..] else { return &[] };
         call.arguments().rest()
+    }
+
+    /// Returns the size of the arguments of the command or the transaction at `index`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn request_bytes(&self, index: usize) -> usize {
+        self.units[index].work.words().iter().map(|word| word.len()).sum()
     }
 
     /// Returns whether it reads at most one record, and so needs no snapshot of the store.
@@ -418,10 +434,10 @@ impl Batch {
             keyspace.deadline = self.deadline(unit, keyspace.store, shared, now);
             let may_move = !has_own_thread && unit.work.is_plain_read();
             keyspace.read_budget = if may_move { ReadBudget::SHORT } else { ReadBudget::Unlimited };
-            let result = keyspace.atomically(|keyspace| {
+            let result = keyspace.within_memory(|keyspace| {
                 let reply = unit.work.run(keyspace, shared)?;
                 keyspace.check_growth()?;
-                output.reserve_for(&reply, keyspace.store)?;
+                output.reserve_for(&reply, keyspace)?;
                 Ok(reply)
             });
             if keyspace.read_budget == ReadBudget::Exhausted {

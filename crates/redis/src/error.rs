@@ -12,12 +12,14 @@ pub struct Error {
     message: String,
     /// It also ends the enclosing script and transaction, and discards their changes.
     pub(crate) is_fatal: bool,
+    /// The command may succeed with a larger allowance of memory.
+    pub(crate) needs_budget: bool,
 }
 
 impl Error {
     /// Creates an error that fails one command. The message starts with its code, such as `ERR`.
     pub fn new(message: impl fmt::Display) -> Self {
-        Self { message: message.to_string(), is_fatal: false }
+        Self { message: message.to_string(), is_fatal: false, needs_budget: false }
     }
 
     /// Creates an error that also discards the changes of the enclosing script or transaction.
@@ -70,6 +72,17 @@ impl Error {
 
     pub(crate) fn too_large(what: &str, max: usize) -> Self {
         Self::fatal(format_args!("ERR {what} would exceed {max} bytes; nothing was changed"))
+    }
+
+    /// Like [`Self::too_large`], for a limit that grows with the memory budget.
+    pub(crate) fn over_budget(what: &str, max: usize) -> Self {
+        let error = Self::too_large(what, max);
+        Self::lacks_memory(format_args!("{error} (see limits.max_buffered_bytes)"))
+    }
+
+    /// Creates a fatal error after which the command may start again with the memory budget.
+    pub(crate) fn lacks_memory(message: impl fmt::Display) -> Self {
+        Self { needs_budget: true, ..Self::fatal(message) }
     }
 
     /// Ends with the text that Redis has for its own limit, because programs match that text.

@@ -17,6 +17,7 @@
 //! **Invariant:** a command, a transaction or a script that exceeds a limit changes nothing.
 
 mod access;
+mod allowance;
 mod arguments;
 mod batch;
 mod collections;
@@ -85,13 +86,13 @@ pub const MAX_VALUE_BYTES: usize = 4 << 20;
 /// Maximum size of a hash, a list, a set or a sorted set that is stored as one value. It limits
 /// collections only while the store does not [support elements](Store::supports_elements).
 pub const MAX_COLLECTION_BYTES: usize = 1 << 20;
-/// Maximum size of a request, and of the queued commands of a transaction.
+/// Maximum size of an argument, and the [base limit](allowance) of a request and of a transaction.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
 /// Maximum size of the changes of a write that cannot span log entries, without element records.
 const MAX_WRITE_BYTES: usize = 6 << 20;
 /// Like [`MAX_WRITE_BYTES`], with element records. The log accepts 16 MiB in one write.
 const MAX_ELEMENT_WRITE_BYTES: usize = 12 << 20;
-/// Maximum size of one reply.
+/// The [base limit](allowance) of one reply.
 const MAX_REPLY_BYTES: usize = 32 << 20;
 /// The memory of an argument or of an element of a reply, besides its bytes.
 const ITEM_BYTES: usize = 32;

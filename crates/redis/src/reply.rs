@@ -155,7 +155,7 @@ impl Reply {
     }
 }
 
-/// Fails if a reply of this size exceeds the limit.
+/// Fails if a reply of this size exceeds the base limit.
 pub(crate) fn check_size(bytes: usize) -> Result<()> {
     if bytes > MAX_REPLY_BYTES {
         return Err(Error::too_large("the reply", MAX_REPLY_BYTES));

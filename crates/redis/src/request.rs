@@ -6,7 +6,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use crate::error::{Error, Result, excerpt};
 use crate::number::parse_integer;
-use crate::{ITEM_BYTES, inline};
+use crate::{ITEM_BYTES, MAX_REQUEST_BYTES, inline};
 
 pub(crate) const LINE_END: &[u8] = b"\r\n";
 const MAX_INLINE_BYTES: usize = 64 << 10;
@@ -106,7 +106,10 @@ impl Parser {
         let invalid_length = || ProtocolError::malformed("invalid bulk length");
         let Some(header) = parse_header(input, "bulk")? else { return Ok(None) };
         let len = usize::try_from(header.number).map_err(|_| invalid_length())?;
-        // The limit applies to the announced length, before the bytes arrive.
+        // The limits apply to the announced length, before the bytes arrive.
+        if len > MAX_REQUEST_BYTES {
+            return Err(ProtocolError::too_large(max_bytes.min(MAX_REQUEST_BYTES)));
+        }
         if len.saturating_add(self.request_bytes + ITEM_BYTES) > max_bytes {
             return Err(ProtocolError::too_large(max_bytes));
         }

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use mutex::Mutex;
 
+use crate::allowance::Allowance;
 use crate::cursors::CursorTable;
 use crate::pubsub::PubSub;
 
@@ -21,6 +22,10 @@ pub(crate) struct Resources {
     random_state: AtomicU64,
     pub(crate) lookups: Lookups,
     pub(crate) pubsub: Arc<PubSub>,
+    /// The allowance of a command that may use the node's memory budget.
+    pub(crate) budget: Allowance,
+    /// Held by the read that has that allowance.
+    pub(crate) large_read: Mutex<()>,
     /// The latest result of `TIME`.
     last_time_us: Mutex<u64>,
 }
@@ -48,6 +53,8 @@ impl Resources {
             random_state: seed.into(),
             lookups: Lookups::default(),
             pubsub: Arc::default(),
+            budget: Allowance::default(),
+            large_read: Mutex::default(),
             last_time_us: Mutex::default(),
         }
     }

@@ -49,6 +49,16 @@ impl Shared {
         Self { command_timeout, ..self }
     }
 
+    /// Raises the limits of a request, a transaction, a reply and a script to `bytes`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_memory_budget(mut self, bytes: usize) -> Self {
+        self.resources.budget.budget_bytes = bytes;
+        self
+    }
+
     /// Makes long commands poll `is_cancelled`, with [`Kind::Read`] or [`Kind::Write`].
     ///
     /// This item is internal to Quartet.

@@ -31,11 +31,12 @@ pub(crate) use self::element_store::{ElementStore, copy_for_key, move_to_key};
 pub(crate) use self::key_record::{KeyRecord, Stored};
 pub(crate) use self::list::{End, List};
 pub(crate) use self::sorted_set::{Cut, Entry, Side, SortedSet};
+use crate::allowance::Allowance;
 pub(crate) use crate::error::corrupt;
 use crate::error::{Error, Result};
 pub(crate) use crate::key_type::Type;
 use crate::keyspace::Keyspace;
-use crate::{ITEM_BYTES, MAX_REPLY_BYTES, MAX_VALUE_BYTES};
+use crate::{ITEM_BYTES, MAX_VALUE_BYTES};
 
 impl Type {
     /// Returns the record of a key, which must have this type.
@@ -51,24 +52,19 @@ impl Type {
 #[derive(Default)]
 pub(crate) struct CollectedBytes {
     bytes: usize,
-    /// It replaces the limit of a reply if it is higher.
-    budget_bytes: usize,
+    allowance: Allowance,
 }
 
 impl CollectedBytes {
-    /// For elements that a write may store or pass to its script, instead of replying with them.
+    /// Applies the allowance of the running command instead of the base limit.
     pub(crate) fn within_budget(keyspace: &Keyspace<'_>) -> Self {
-        Self { bytes: 0, budget_bytes: keyspace.store.write_budget_bytes() }
+        Self { bytes: 0, allowance: keyspace.allowance }
     }
 
     /// Counts one element of `len` bytes.
     pub(crate) fn add(&mut self, len: usize) -> Result<()> {
         self.bytes += len + ITEM_BYTES;
-        let max_bytes = self.budget_bytes.max(MAX_REPLY_BYTES);
-        if self.bytes > max_bytes {
-            return Err(Error::too_large("the reply", max_bytes));
-        }
-        Ok(())
+        self.allowance.check_reply(self.bytes)
     }
 }
 

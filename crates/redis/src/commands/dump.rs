@@ -6,7 +6,6 @@ use replication::command::Record;
 use super::Command;
 use super::Effect::{Read, Write};
 use super::expiry::{TimeUnit, invalid_expiry};
-use crate::MAX_REPLY_BYTES;
 use crate::arguments::Arguments;
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::collections::stream::{Consumer, Delivery, Direction, Stream, StreamId};
@@ -99,7 +98,7 @@ fn restore(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<
             options.ttl_unit.to_store_ms(keyspace, ttl).ok_or_else(|| invalid_expiry("restore"))?,
         ),
     };
-    let value = Value::decode(payload)?;
+    let value = Value::decode(payload, CollectedBytes::within_budget(keyspace))?;
     if expires_at_ms.is_some_and(|at_ms| at_ms <= keyspace.now_ms) {
         keyspace.remove_and_notify(key)?;
         return Ok(Reply::OK);
@@ -129,13 +128,14 @@ const fn skew_ms(keyspace: &Keyspace<'_>) -> i64 {
 fn read_stream(keyspace: &mut Keyspace<'_>, key: &Bytes) -> Result<StreamValue> {
     let mut stream = Stream::open(keyspace, key)?.ok_or_else(corrupt)?;
     let len = stream.entries.len();
-    let entries = stream.entries.read(keyspace, 0..len, Direction::OldestFirst, MAX_REPLY_BYTES)?;
+    let max_bytes = keyspace.allowance.reply_limit();
+    let entries = stream.entries.read(keyspace, 0..len, Direction::OldestFirst, max_bytes)?;
     if entries.len() < len {
-        return Err(Error::too_large("the reply", MAX_REPLY_BYTES));
+        return Err(Error::over_budget("the reply", max_bytes));
     }
     let skew_ms = skew_ms(keyspace);
     let to_wall = |store_ms: i64| store_ms.saturating_sub(skew_ms);
-    let mut collected = CollectedBytes::default();
+    let mut collected = CollectedBytes::within_budget(keyspace);
     let mut groups = Vec::new();
     for name in stream.group_names(keyspace)? {
         let mut group = stream.group(keyspace, &name)?.ok_or_else(corrupt)?;

@@ -54,6 +54,7 @@ use crate::error::{Error, Result};
 use crate::keyspace::{KeyUse, Keyspace};
 pub(crate) use crate::kind::Kind;
 use crate::reply::Reply;
+use crate::{ITEM_BYTES, MAX_REQUEST_BYTES};
 
 /// The effect of a command on the store. It decides where the command runs and which roles it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +97,16 @@ impl Effect {
         matches!(self, Self::Write | Self::ReadWrite | Self::Blocking | Self::Flush)
     }
 }
+
+/// Maximum number of words of a request on a thread that other clients need. A command parses all of
+/// them before it checks its deadline.
+const MAX_SHARED_THREAD_WORDS: usize = MAX_REQUEST_BYTES / ITEM_BYTES;
+
+/// The commands that add data, like those with the flag `denyoom` in Redis.
+const GROWING_COMMANDS: &str = "append bitfield bitop copy decr decrby getset hincrby hincrbyfloat \
+    hmset hset hsetnx incr incrby incrbyfloat linsert lpush lpushx lset mset msetnx pfadd pfmerge \
+    psetex restore rpush rpushx sadd sdiffstore set setbit setex setnx setrange sinterstore sort \
+    sunionstore xadd zadd zdiffstore zincrby zinterstore zrangestore zunionstore";
 
 /// A command that uses keys.
 #[derive(Debug)]
@@ -232,7 +243,21 @@ impl Call {
         self.request.get(position).filter(|_| !uses_range)
     }
 
+    /// Fails if the command adds data to a store that is above its limit.
+    pub(crate) fn check_capacity(&self, keyspace: &Keyspace<'_>) -> Result<()> {
+        if self.command.effect.writes()
+            && keyspace.store.is_over_limit()
+            && GROWING_COMMANDS.split(' ').any(|name| name == self.command.name)
+        {
+            return Err(Error::fatal("OOM command not allowed when used memory > 'maxmemory'."));
+        }
+        Ok(())
+    }
+
     pub(crate) fn run(&self, keyspace: &mut Keyspace<'_>) -> Result<Reply> {
+        if self.request.len() > MAX_SHARED_THREAD_WORDS && !keyspace.store.has_own_thread() {
+            return Err(Error::lacks_memory(Error::too_large("the command", MAX_REQUEST_BYTES)));
+        }
         let command = self.command;
         if command.effect.reads() {
             keyspace.context.access.require(Role::Read, command.name)?;

@@ -24,6 +24,10 @@ const OBJECT_HELP: &[&str] = &[
     "ENCODING <key>",
     "    Return `raw` for a string, and `listpack` for a collection that is stored as one value.",
     "    Return `hashtable`, `quicklist`, `skiplist` or `stream` for one with a record per element.",
+    "FREQ <key>",
+    "    Return the logarithmic counter of the uses of the key, under an LFU policy.",
+    "IDLETIME <key>",
+    "    Return the seconds since the last use of the key, under any other policy.",
     "REFCOUNT <key>",
     "    Return 1, because keys share no values.",
 ];
@@ -64,14 +68,32 @@ fn object(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<R
             Ok(keyspace.get(key)?.map_or(Reply::Null, |record| Reply::text(encoding(&record))))
         }
         ("refcount", [key]) => Ok(keyspace.get(key)?.map_or(Reply::Null, |_| Reply::Integer(1))),
-        ("idletime" | "freq", [key]) => match keyspace.get(key)? {
-            Some(_) => Err(Error::generic("the time and frequency of accesses are not tracked")),
-            None => Ok(Reply::Null),
-        },
+        ("idletime", [key]) => idle_time(keyspace, key),
+        ("freq", [key]) => frequency(keyspace, key),
         (name @ ("help" | "encoding" | "refcount" | "idletime" | "freq"), _) => {
             Err(Error::arity(&format!("object|{name}")))
         }
         _ => Err(Error::subcommand("OBJECT", subcommand)),
+    }
+}
+
+fn idle_time(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Reply> {
+    let Some(record) = keyspace.get(key)? else { return Ok(Reply::Null) };
+    match keyspace.store.idle_seconds(&keyspace.stored_key(key), &record) {
+        Some(seconds) => Ok(Reply::Integer(seconds.cast_signed())),
+        None => Err(Error::generic("An LFU maxmemory policy is selected, idle time not tracked.")),
+    }
+}
+
+fn frequency(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Reply> {
+    if keyspace.get(key)?.is_none() {
+        return Ok(Reply::Null);
+    }
+    match keyspace.store.frequency(&keyspace.stored_key(key)) {
+        Some(count) => Ok(Reply::Integer(count.into())),
+        None => Err(Error::generic(
+            "An LFU maxmemory policy is not selected, access frequency not tracked.",
+        )),
     }
 }
 

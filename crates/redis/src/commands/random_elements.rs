@@ -12,7 +12,7 @@ use crate::collections::{CollectedBytes, Dictionary, Pair, SortedSet};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::signed_count;
-use crate::reply::{Reply, check_size};
+use crate::reply::Reply;
 use crate::resources::Resources;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -57,15 +57,15 @@ impl Selection {
     }
 
     /// Returns the number of elements to choose among `len`.
-    fn count_among(&self, len: usize) -> Result<usize> {
+    fn count_among(&self, keyspace: &Keyspace<'_>, len: usize) -> Result<usize> {
         let count = self.count.unwrap_or(1);
         let count = if self.allows_repeats && len > 0 { count } else { count.min(len) };
-        check_size(count.saturating_mul(ITEM_BYTES))?;
+        keyspace.allowance.check_reply(count.saturating_mul(ITEM_BYTES))?;
         Ok(count)
     }
 
     fn reply_from(&self, keyspace: &mut Keyspace<'_>, dictionary: &Dictionary) -> Result<Reply> {
-        let count = self.count_among(dictionary.len())?;
+        let count = self.count_among(keyspace, dictionary.len())?;
         let mut pairs = if self.allows_repeats {
             dictionary.sample_with_repeats(keyspace, count)?
         } else {
@@ -104,7 +104,7 @@ fn zrandmember(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Res
     let selection = Selection::parse(arguments, Some("withscores"))?;
     let mut set = SortedSet::open(keyspace, key)?;
     let len = set.len();
-    let count = selection.count_among(len)?;
+    let count = selection.count_among(keyspace, len)?;
     let resources = keyspace.resources;
 
     // A lookup by rank reads a page per level, so it pays only for a small part of the set.

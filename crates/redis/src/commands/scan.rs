@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::glob::{self, MAX_PATTERN_BYTES};
 use crate::keyspace::{Keyspace, Page};
 use crate::number::integer;
-use crate::reply::{Reply, check_size};
+use crate::reply::Reply;
 use crate::{DATABASES, ITEM_BYTES};
 
 /// The number of keys that `SCAN` visits without the option `COUNT`.
@@ -179,10 +179,11 @@ fn keys(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> 
     check_pattern(pattern)?;
     let mut found = Vec::new();
     let mut reply_bytes = 0;
+    let allowance = keyspace.allowance;
     for_each_key(keyspace, pattern, |key| {
         reply_bytes += key.len() + ITEM_BYTES;
         found.push(Reply::Bulk(key));
-        check_size(reply_bytes)
+        allowance.check_reply(reply_bytes)
     })?;
     Ok(Reply::Array(found))
 }

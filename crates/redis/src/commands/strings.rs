@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, new_record};
 use crate::number::{add, add_floats, decimal, index_range, integer};
 use crate::pubsub::EventClass;
-use crate::reply::{Reply, check_size};
+use crate::reply::Reply;
 
 /// The content type of a new counter, as in the REST API.
 const COUNTER_CONTENT_TYPE: &str = "text/plain";
@@ -123,7 +123,7 @@ fn mget(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> 
             _ => Reply::Null,
         };
         reply_bytes += value.bytes();
-        check_size(reply_bytes)?;
+        keyspace.allowance.check_reply(reply_bytes)?;
         values.push(value);
     }
     Ok(Reply::Array(values))

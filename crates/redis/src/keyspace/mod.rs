@@ -3,6 +3,7 @@
 
 mod element_records;
 mod layer;
+mod memory;
 mod messages;
 mod no_store;
 mod store;
@@ -22,6 +23,7 @@ use self::messages::Outbox;
 pub(crate) use self::no_store::NoStore;
 pub use self::store::Store;
 use crate::access::Context;
+use crate::allowance::Allowance;
 use crate::database::{OTHER_DATABASES, database_prefix};
 use crate::deadline::{Deadline, needs_own_thread};
 use crate::error::{Error, Result, excerpt};
@@ -71,6 +73,7 @@ pub(crate) struct Keyspace<'a> {
     pub(crate) counts_lookups: bool,
     pub(crate) key_use: KeyUse,
     pub(crate) read_budget: ReadBudget,
+    pub(crate) allowance: Allowance,
     pub(crate) outbox: Outbox,
     event_flags: EventFlags,
     /// The keys whose watchers must fail once the running command, transaction or script has ended.
@@ -116,6 +119,7 @@ impl<'a> Keyspace<'a> {
             wait: None,
             wakes_waiters: false,
             read_budget: ReadBudget::Unlimited,
+            allowance: Allowance::default(),
             outbox: Outbox::default(),
             event_flags: resources.pubsub.event_flags(),
             touched_keys: BTreeSet::new(),
@@ -279,10 +283,7 @@ impl<'a> Keyspace<'a> {
         }
         let count: usize = self.running.iter().map(|layer| layer.changes.len()).sum();
         if bytes + count * CHANGE_OVERHEAD_BYTES > budget {
-            return Err(Error::fatal(format_args!(
-                "ERR the changes would exceed {budget} bytes; nothing was changed (see \
-                 limits.max_buffered_bytes)"
-            )));
+            return Err(Error::over_budget("the changes", budget));
         }
         Ok(())
     }

@@ -32,6 +32,26 @@ pub trait Store {
         false
     }
 
+    /// Returns whether the data exceeds `maxmemory`, and eviction cannot reduce it. This item is
+    /// internal to Quartet.
+    #[doc(hidden)]
+    fn is_over_limit(&self) -> bool {
+        false
+    }
+
+    /// Returns the time since the last use of a key, if the store tracks it. This item is internal to
+    /// Quartet.
+    #[doc(hidden)]
+    fn idle_seconds(&self, _key: &[u8], _record: &Record) -> Option<u64> {
+        None
+    }
+
+    /// Returns the counter of a key's uses under an LFU policy. This item is internal to Quartet.
+    #[doc(hidden)]
+    fn frequency(&self, _key: &[u8]) -> Option<u8> {
+        None
+    }
+
     /// Returns a record, unless it has expired.
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>>;
 

@@ -21,7 +21,7 @@ use crc::{CRC_64_REDIS, Crc};
 use self::reader::Reader;
 use self::stream::StreamValue;
 use crate::collections::compact::paired;
-use crate::collections::{Entry, Pair};
+use crate::collections::{CollectedBytes, Entry, Pair};
 use crate::error::{Error, Result};
 use crate::number::parse_float;
 
@@ -102,10 +102,10 @@ impl Value {
         seal(out)
     }
 
-    pub(crate) fn decode(payload: &Bytes) -> Result<Self> {
+    pub(crate) fn decode(payload: &Bytes, collected: CollectedBytes) -> Result<Self> {
         let body = verified_body(payload)
             .ok_or_else(|| Error::generic("DUMP payload version or checksum are wrong"))?;
-        let mut reader = Reader::new(body);
+        let mut reader = Reader::with_limit(body, collected);
         let value = Self::read(&mut reader)?;
         if reader.is_at_end() && value.is_valid() { Ok(value) } else { Err(malformed()) }
     }

@@ -25,7 +25,11 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn new(unread: Bytes) -> Self {
-        Self { unread, collected: CollectedBytes::default() }
+        Self::with_limit(unread, CollectedBytes::default())
+    }
+
+    pub(super) const fn with_limit(unread: Bytes, collected: CollectedBytes) -> Self {
+        Self { unread, collected }
     }
 
     pub(super) const fn remaining(&self) -> usize {

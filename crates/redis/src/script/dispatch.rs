@@ -55,13 +55,14 @@ impl Request {
 pub(super) struct Dispatcher<'run, 'store> {
     keyspace: &'run mut Keyspace<'store>,
     writes: Writes,
+    has_written: bool,
     /// The error that discards the script's changes, whatever the script returns afterwards.
     fatal_error: Option<Error>,
 }
 
 impl<'run, 'store> Dispatcher<'run, 'store> {
     pub(super) const fn new(keyspace: &'run mut Keyspace<'store>, writes: Writes) -> Self {
-        Self { keyspace, writes, fatal_error: None }
+        Self { keyspace, writes, has_written: false, fatal_error: None }
     }
 
     pub(super) fn into_fatal_error(self) -> Option<Error> {
@@ -75,7 +76,7 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
         limits: &Arc<Limits>,
         request: &Request,
     ) -> mlua::Result<(Value, bool)> {
-        let result = match words(request)? {
+        let result = match words(request, self.keyspace.allowance.limit(MAX_REQUEST_BYTES))? {
             Ok(words) if request.is_check => self.check_permissions(words),
             Ok(words) => self.run(words),
             Err(error) => Err(error),
@@ -113,6 +114,11 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
         let effect = call.command.effect;
         if (effect.writes() || effect == Effect::Publish) && self.writes == Writes::Rejected {
             return Err(Error::generic("Write commands are not allowed from read-only scripts."));
+        }
+        // As in Redis, only the first write is checked, so a worker can move a job that it has removed.
+        if !self.has_written {
+            call.check_capacity(self.keyspace)?;
+            self.has_written = effect.writes();
         }
         self.keyspace.atomically(|keyspace| call.run(keyspace))
     }
@@ -153,7 +159,7 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
 }
 
 /// Copies the name and the arguments of a command. The inner error is the command's reply.
-fn words(request: &Request) -> mlua::Result<Result<Vec<Bytes>>> {
+fn words(request: &Request, max_bytes: usize) -> mlua::Result<Result<Vec<Bytes>>> {
     let count = request.count;
     if count == 0 {
         let message = "Please specify at least one argument for this redis lib call";
@@ -168,8 +174,8 @@ fn words(request: &Request) -> mlua::Result<Result<Vec<Bytes>>> {
         };
         // A request can refer to one long string many times.
         request_bytes += word.len();
-        if request_bytes > MAX_REQUEST_BYTES {
-            return Ok(Err(Error::too_large("the command", MAX_REQUEST_BYTES)));
+        if request_bytes > max_bytes {
+            return Ok(Err(Error::over_budget("the command", max_bytes)));
         }
         words.push(word);
     }

@@ -11,7 +11,7 @@ use super::Action;
 use super::cache::{ScriptCache, normalize_hash, sha1};
 use super::dispatch::Writes;
 use super::interpreter::{Interpreter, Run};
-use super::limits::{MAX_SCRIPT_BYTES, out_of_memory};
+use super::limits::{MAX_CHUNK_BYTES, MAX_SCRIPT_BYTES, out_of_memory};
 use super::pool::InterpreterPool;
 use super::shebang::{self, Declaration};
 use crate::access::{Context, Role};
@@ -38,7 +38,8 @@ impl ScriptEngine {
     /// Returns whether the script that `EVAL` or `EVALSHA` names has the flag `no-writes`.
     pub(super) fn declares_no_writes(&self, action: Action, text_or_hash: &Bytes) -> bool {
         let Ok(text) = self.text(action, text_or_hash) else { return false };
-        shebang::parse(&text).is_ok_and(|source| source.declaration == Declaration::NoWrites)
+        text.len() <= MAX_SCRIPT_BYTES
+            && shebang::parse(&text).is_ok_and(|source| source.declaration == Declaration::NoWrites)
     }
 
     pub(super) fn run(
@@ -56,7 +57,6 @@ impl ScriptEngine {
     /// Returns the script that the first argument of `action` contains or names.
     fn text(&self, action: Action, text_or_hash: &Bytes) -> Result<Bytes> {
         if !action.takes_hash() {
-            check_len(text_or_hash)?;
             return Ok(text_or_hash.clone());
         }
         let text = self.cache.lock().get(&normalize_hash(text_or_hash)).cloned();
@@ -74,6 +74,7 @@ impl ScriptEngine {
         let [text_or_hash, key_count] = arguments.take()?;
         let (keys, arguments) = split_keys(key_count, arguments.rest())?;
         let text = self.text(action, text_or_hash)?;
+        check_len(&text, keyspace)?;
         let source = shebang::parse(&text)?;
         let is_read_only = action.is_read_only() || source.declaration == Declaration::NoWrites;
         if !is_read_only || delays_writes(keyspace) {
@@ -151,7 +152,10 @@ impl ScriptEngine {
             keyspace.context.access.require(Role::Write, arguments.command())?;
         }
         match (keyword.as_str(), arguments.rest()) {
-            ("load", [text]) => self.load(text, &keyspace.context).map(Reply::text),
+            ("load", [text]) => {
+                check_len(text, keyspace)?;
+                self.load(text, &keyspace.context).map(Reply::text)
+            }
             ("exists", hashes) if !hashes.is_empty() => {
                 let exists = |hash: &Bytes| self.is_cached(&normalize_hash(hash)).into();
                 Ok(Reply::Array(hashes.iter().map(exists).collect()))
@@ -176,7 +180,6 @@ impl ScriptEngine {
 
     /// Compiles and caches a script, and returns its hash.
     fn load(&self, text: &Bytes, context: &Arc<Context>) -> Result<String> {
-        check_len(text)?;
         let hash = sha1(text);
         if !self.is_cached(&hash) {
             let code = shebang::parse(text)?.code;
@@ -190,7 +193,7 @@ impl ScriptEngine {
 }
 
 fn interpreter_failure() -> Error {
-    Error::fatal("ERR the interpreter failed; nothing was changed")
+    Error::lacks_memory("ERR the interpreter failed; nothing was changed")
 }
 
 fn is_memory_failure(error: &Error) -> bool {
@@ -203,11 +206,12 @@ fn delays_writes(keyspace: &Keyspace<'_>) -> bool {
     keyspace.store.is_writable()
 }
 
-fn check_len(text: &[u8]) -> Result<()> {
+/// A long script needs the memory budget, so that it is compiled on a thread of its own.
+fn check_len(text: &[u8], keyspace: &Keyspace<'_>) -> Result<()> {
     if text.len() > MAX_SCRIPT_BYTES {
         return Err(Error::too_large("the script", MAX_SCRIPT_BYTES));
     }
-    Ok(())
+    keyspace.allowance.check("the script", text.len(), MAX_CHUNK_BYTES)
 }
 
 /// Splits the last arguments of `EVAL` into the script's keys and its other arguments.

@@ -9,18 +9,18 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use mlua::{HookTriggers, Lua, VmState};
 use mutex::Mutex;
 
+use crate::allowance::Allowance;
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::resources::Clock;
 
 /// Maximum size of a script. Compiling cannot be interrupted, and its time can be quadratic.
-pub(super) const MAX_SCRIPT_BYTES: usize = 64 << 10;
-/// Maximum memory of an interpreter, including its compiled scripts and its garbage. A script that
-/// runs as a long write may use the write budget instead.
+pub(super) const MAX_SCRIPT_BYTES: usize = 1 << 20;
+/// Maximum size of the code of `loadstring`, and of a script that runs without the memory budget.
+pub(super) const MAX_CHUNK_BYTES: usize = 64 << 10;
+/// The base limit of the memory of an interpreter, including its compiled scripts and its garbage.
 const MAX_MEMORY_BYTES: usize = 64 << 20;
-/// Maximum size of a string that a library builds outside the interpreter's memory.
-const MAX_BUFFER_BYTES: usize = MAX_MEMORY_BYTES / 2;
 /// An interpreter that has more memory than this after a script collects its garbage.
 const IDLE_MEMORY_BYTES: usize = 8 << 20;
 /// The memory that a script may allocate before it moves to a thread of its own. It bounds the time
@@ -34,19 +34,10 @@ const LARGE_HEAP_INSTRUCTIONS_PER_CHECK: u32 = 4;
 const STEPS_PER_CHECK: usize = 8;
 
 pub(super) fn out_of_memory() -> Error {
-    Error::fatal(format_args!(
-        "ERR the memory of the script would exceed {MAX_MEMORY_BYTES} bytes, or \
-         limits.max_buffered_bytes if the script may write; nothing was changed"
+    Error::lacks_memory(format_args!(
+        "ERR the memory of the script would exceed both {MAX_MEMORY_BYTES} bytes and \
+         limits.max_buffered_bytes; nothing was changed"
     ))
-}
-
-/// Fails if a library's result of this size is too large.
-pub(super) fn check_buffer(bytes: usize) -> mlua::Result<()> {
-    if bytes > MAX_BUFFER_BYTES {
-        let error = Error::too_large("a string of the script", MAX_BUFFER_BYTES);
-        return Err(mlua::Error::external(error));
-    }
-    Ok(())
 }
 
 /// Runs `work`, which must allocate little, before or after a script. Under a memory limit, `mlua`
@@ -79,8 +70,8 @@ pub(super) struct Limits {
     unchecked_steps: AtomicUsize,
     /// The memory use at which the next full garbage collection is due.
     collect_at_bytes: AtomicUsize,
-    /// The memory that the running script may use beyond [`MAX_MEMORY_BYTES`].
-    extra_bytes: AtomicUsize,
+    /// The memory that the running script may use in place of lower base limits.
+    budget_bytes: AtomicUsize,
 }
 
 impl Limits {
@@ -125,10 +116,9 @@ impl Limits {
             lua.set_memory_limit(
                 MAX_MEMORY_BYTES.min(lua.used_memory() + PROVISIONAL_MEMORY_BYTES),
             )?;
-        } else if keyspace.store.has_own_thread() {
-            let max_bytes = keyspace.store.write_budget_bytes().max(MAX_MEMORY_BYTES);
-            self.extra_bytes.store(max_bytes - MAX_MEMORY_BYTES, Relaxed);
-            lua.set_memory_limit(max_bytes)?;
+        } else {
+            self.budget_bytes.store(keyspace.allowance.budget_bytes, Relaxed);
+            lua.set_memory_limit(self.memory_limit())?;
         }
         let clock = Arc::clone(&keyspace.resources.clock);
         *self.timer.lock() = keyspace.deadline.clone().map(|deadline| Timer { clock, deadline });
@@ -139,7 +129,7 @@ impl Limits {
     pub(super) fn finish(self: &Arc<Self>, lua: &Lua) -> mlua::Result<()> {
         *self.timer.lock() = None;
         // A collection allocates too, so it precedes a lower limit.
-        if self.extra_bytes.swap(0, Relaxed) > 0 && lua.used_memory() > IDLE_MEMORY_BYTES {
+        if self.budget_bytes.swap(0, Relaxed) > 0 && lua.used_memory() > IDLE_MEMORY_BYTES {
             lua.gc_collect()?;
         }
         lua.set_memory_limit(MAX_MEMORY_BYTES)?;
@@ -148,6 +138,24 @@ impl Limits {
         }
         if lua.used_memory() > IDLE_MEMORY_BYTES {
             lua.gc_collect()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn allowance(&self) -> Allowance {
+        Allowance { budget_bytes: self.budget_bytes.load(Relaxed) }
+    }
+
+    fn memory_limit(&self) -> usize {
+        self.allowance().limit(MAX_MEMORY_BYTES)
+    }
+
+    /// Fails if a string that a library builds outside the interpreter's memory is too large.
+    pub(super) fn check_buffer(&self, bytes: usize) -> mlua::Result<()> {
+        let max_bytes = self.memory_limit() / 2;
+        if bytes > max_bytes {
+            let error = Error::over_budget("a string of the script", max_bytes);
+            return Err(mlua::Error::external(error));
         }
         Ok(())
     }
@@ -194,7 +202,7 @@ impl Limits {
     /// has doubled. Garbage may therefore fill only a quarter of the free memory.
     fn schedule_collection(&self, lua: &Lua) {
         let used = lua.used_memory();
-        let free = (MAX_MEMORY_BYTES + self.extra_bytes.load(Relaxed)).saturating_sub(used);
+        let free = self.memory_limit().saturating_sub(used);
         self.collect_at_bytes.store(used + free / 4, Relaxed);
     }
 }

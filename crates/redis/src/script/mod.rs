@@ -12,7 +12,7 @@
 //! | CVE-2024-46981: a script manipulates the garbage collector | `collectgarbage` cannot stop or tune it, and a script cannot create a finalizer |
 //! | CVE-2025-46817: overflow in `unpack` | The prelude checks the range first |
 //! | CVE-2025-46818: a script changes another's environment | There is no `getfenv`, `setfenv` or `newproxy`, and shared metatables are hidden |
-//! | CVE-2025-46819: overflow in the lexer | It needs 2 GiB of code, and the limit is 64 KiB |
+//! | CVE-2025-46819: overflow in the lexer | It needs 2 GiB of code, and the limit is 1 MiB |
 //! | CVE-2025-49844: use after free in the parser | It needs a reader function, and the parser gets only buffers |
 //! | CVE-2025-67733: an error reply injects further replies | The encoder replaces the line breaks in errors and statuses |
 //! | Hash collisions of long strings | Each loop that creates strings checks the time limit |

@@ -7,7 +7,7 @@ use super::limits::Limits;
 use crate::ITEM_BYTES;
 use crate::error::Error;
 use crate::number::{decimal, score_text};
-use crate::reply::{Protocol, Reply, check_size};
+use crate::reply::{Protocol, Reply};
 
 const MAX_REPLY_DEPTH: usize = 128;
 /// 2^63, the smallest number that is too large for an `i64`.
@@ -129,7 +129,7 @@ impl<'a> ReplyBuilder<'a> {
 
     fn count(&mut self, bytes: usize) -> mlua::Result<()> {
         self.bytes += bytes;
-        check_size(self.bytes).map_err(mlua::Error::external)
+        self.limits.allowance().check_reply(self.bytes).map_err(mlua::Error::external)
     }
 
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<Reply> {

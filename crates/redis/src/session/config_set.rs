@@ -34,6 +34,18 @@ pub(super) fn set(
                 numbers.push((&slow_log(node)?.threshold_us, parse_number(name, value, -1)?))
             }
             SLOW_LOG_LEN => numbers.push((&slow_log(node)?.max_len, parse_number(name, value, 0)?)),
+            "maxmemory-policy" => {
+                let policy = node.topology().eviction_policy();
+                if !value.trim_ascii().eq_ignore_ascii_case(policy.as_bytes()) {
+                    return Err(eviction_is_configured(name, policy));
+                }
+            }
+            "maxmemory" => {
+                let limit = node.topology().eviction_limit.unwrap_or(0);
+                if parse_size(value) != Some(limit) {
+                    return Err(eviction_is_configured(name, &limit.to_string()));
+                }
+            }
             _ => {
                 return Err(Error::generic(format_args!(
                     "CONFIG SET supports only {EVENT_FLAGS} and slowlog-*, not '{}'; other \
@@ -70,6 +82,32 @@ fn set_flags(session: &mut Session, node: &dyn Node, flags: EventFlags) -> Resul
         )));
     }
     Ok(())
+}
+
+/// A change on one node would not outlast a failover, so a client may set only the value in effect.
+fn eviction_is_configured(name: &[u8], current: &str) -> Error {
+    Error::generic(format_args!(
+        "CONFIG SET failed (possibly related to argument '{}') - the value is {current}; to change \
+         it, set store.evict_above_bytes and store.eviction_policy on every member",
+        excerpt(name)
+    ))
+}
+
+/// Parses a size with one of Redis's units, such as `100mb`.
+fn parse_size(value: &[u8]) -> Option<u64> {
+    let text = str::from_utf8(value).ok()?.trim().to_ascii_lowercase();
+    let digits = text.trim_end_matches(char::is_alphabetic);
+    let unit_bytes = match &text[digits.len()..] {
+        "" | "b" => 1,
+        "k" => 1000,
+        "kb" => 1 << 10,
+        "m" => 1_000_000,
+        "mb" => 1 << 20,
+        "g" => 1_000_000_000,
+        "gb" => 1 << 30,
+        _ => return None,
+    };
+    digits.parse::<u64>().ok()?.checked_mul(unit_bytes)
 }
 
 fn parse_number(name: &[u8], value: &[u8], min: i64) -> Result<i64> {

@@ -24,6 +24,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::MAX_REQUEST_BYTES;
 use crate::access::{Access, Context};
+use crate::allowance::Allowance;
 use crate::arguments::{Arguments, Arity, Keyword};
 use crate::batch::{Batch, Unit, Work};
 use crate::commands::{Call, Kind, unsupported};
@@ -129,6 +130,8 @@ pub(crate) struct LocalCommand {
 pub struct Session {
     id: u64,
     parser: Parser,
+    /// It limits a request and a transaction. The caller charges both to the memory budget.
+    allowance: Allowance,
     context: Arc<Context>,
     /// The permissions without a token, on a node that needs none.
     anonymous_access: Option<Access>,
@@ -231,6 +234,7 @@ impl Session {
         let max_commands = max_commands.min(BATCH_COMMANDS);
         let mut batch = Batch { units: Vec::new(), kind: Kind::Local };
         self.batch_bytes = 0;
+        self.allowance = node.shared().map(|shared| shared.resources.budget).unwrap_or_default();
         while batch.units.len() < max_commands && self.batch_bytes < BATCH_BYTES {
             let Some(unit) = self.postponed.take().or_else(|| self.next_unit(input, node)) else {
                 break;
@@ -262,7 +266,11 @@ impl Session {
         if self.is_closed {
             return None;
         }
-        let max_bytes = if self.is_authenticated { MAX_REQUEST_BYTES } else { MAX_ANONYMOUS_BYTES };
+        let max_bytes = if self.is_authenticated {
+            self.allowance.limit(MAX_REQUEST_BYTES)
+        } else {
+            MAX_ANONYMOUS_BYTES
+        };
         let request = match self.parser.next(input, max_bytes) {
             Ok(Some(request)) => request,
             Ok(None) => return None,
@@ -364,6 +372,10 @@ impl Session {
         node: &mut dyn Node,
     ) -> Result<Work> {
         command.arity.check(command.name, request)?;
+        // It runs on the thread of the connection, and has no deadline.
+        if self.parser.request_bytes > MAX_REQUEST_BYTES {
+            return Err(Error::too_large("the command", MAX_REQUEST_BYTES));
+        }
         match command.in_multi {
             InMulti::Rejected => self.reject_in_transaction()?,
             InMulti::AtExec if self.transaction.is_some() => {

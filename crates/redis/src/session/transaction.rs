@@ -176,10 +176,13 @@ impl Session {
 
     /// Counts memory that the session keeps until the transaction ends.
     fn retain(&mut self, bytes: usize) -> Result<()> {
-        if self.retained_bytes + bytes > MAX_REQUEST_BYTES {
-            return Err(Error::too_large("the transaction", MAX_REQUEST_BYTES));
+        let total_bytes = self.retained_bytes + bytes;
+        // `WATCH` cannot move to a thread of its own.
+        if self.transaction.is_none() && total_bytes > MAX_REQUEST_BYTES {
+            return Err(Error::too_large("the watched keys", MAX_REQUEST_BYTES));
         }
-        self.retained_bytes += bytes;
+        self.allowance.check("the transaction", total_bytes, MAX_REQUEST_BYTES)?;
+        self.retained_bytes = total_bytes;
         Ok(())
     }
 

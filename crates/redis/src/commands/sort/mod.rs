@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{integer, parse_float};
 use crate::pubsub::EventClass;
-use crate::reply::{Reply, check_size};
+use crate::reply::Reply;
 use crate::{ITEM_BYTES, MAX_REPLY_BYTES};
 use collections::read_elements;
 use pattern::Pattern;
@@ -132,9 +132,7 @@ fn sorted(
         } else {
             Weight::Number(parse_number(value.as_ref())?)
         };
-        if weight_bytes > MAX_REPLY_BYTES {
-            return Err(Error::too_large("the values to sort by", MAX_REPLY_BYTES));
-        }
+        keyspace.allowance.check("the values to sort by", weight_bytes, MAX_REPLY_BYTES)?;
         weighted.push(WeightedElement { weight, element });
     }
     weighted.sort_unstable_by(|left, right| left.partial_cmp(right).unwrap_or(Ordering::Equal));
@@ -158,7 +156,7 @@ fn sort(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
         for pattern in &options.outputs {
             let value = pattern.look_up(keyspace, element)?;
             result_bytes += ITEM_BYTES + value.as_ref().map_or(0, Bytes::len);
-            check_size(result_bytes)?;
+            keyspace.allowance.check_reply(result_bytes)?;
             values.push(value);
         }
     }

@@ -9,7 +9,7 @@ use crate::collections::stream::{Consumer, Delivery, Group, Stream, StreamId};
 use crate::error::{Error, Result, excerpt};
 use crate::keyspace::Keyspace;
 use crate::number::parse_integer;
-use crate::reply::{Reply, check_size};
+use crate::reply::Reply;
 
 const DEFAULT_COUNT: i64 = 100;
 /// Redis rejects a larger `COUNT`.
@@ -96,7 +96,7 @@ impl Claim {
         };
         self.claimed_bytes += reply.bytes();
         self.claimed.push(reply);
-        check_size(self.claimed_bytes)
+        keyspace.allowance.check_reply(self.claimed_bytes)
     }
 
     /// Saves the group, and returns the claimed entries.

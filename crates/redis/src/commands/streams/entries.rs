@@ -4,14 +4,13 @@ use bytes::Bytes;
 
 use super::trim::TrimOptions;
 use super::{entries_reply, invalid_id, parse_count, parse_end, parse_id, parse_ids, parse_start};
-use crate::MAX_REPLY_BYTES;
 use crate::arguments::{Arguments, Keyword};
 use crate::collections::stream::{Direction, Stream, StreamId};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::integer;
 use crate::pubsub::EventClass;
-use crate::reply::{Reply, check_size};
+use crate::reply::Reply;
 
 /// The id argument of `XADD`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -232,7 +231,8 @@ fn range(
     let first = stream.entries.rank(keyspace, start)?;
     let mut in_range = first..stream.entries.rank_after(keyspace, end)?;
     let positions = direction.take(&mut in_range, count);
-    let entries = stream.entries.read(keyspace, positions, direction, MAX_REPLY_BYTES)?;
-    check_size(entries.iter().map(|entry| entry.reply_bytes()).sum())?;
+    let max_bytes = keyspace.allowance.reply_limit();
+    let entries = stream.entries.read(keyspace, positions, direction, max_bytes)?;
+    keyspace.allowance.check_reply(entries.iter().map(|entry| entry.reply_bytes()).sum())?;
     Ok(entries_reply(entries))
 }

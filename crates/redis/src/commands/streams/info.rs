@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::lag::StreamProgress;
-use super::pending::MAX_LISTED_ENTRIES;
+use super::pending::max_listed_entries;
 use super::{ALL_IDS, elapsed_ms, entries_reply, entry_reply, no_group, subcommand_syntax_error};
 use crate::MAX_REPLY_BYTES;
 use crate::arguments::{Arguments, Keyword};
@@ -13,7 +13,7 @@ use crate::commands::object::help;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::integer;
-use crate::reply::{Reply, check_size};
+use crate::reply::Reply;
 
 /// The number of entries of each list that `XINFO STREAM key FULL` shows without `COUNT`.
 const DEFAULT_COUNT: usize = 10;
@@ -119,7 +119,7 @@ fn map_groups(
     mut describe: impl FnMut(&mut Keyspace<'_>, &mut Group) -> Result<Fields>,
 ) -> Result<Reply> {
     let mut replies = Vec::new();
-    let mut collected = CollectedBytes::default();
+    let mut collected = CollectedBytes::within_budget(keyspace);
     for name in stream.group_names(keyspace)? {
         let mut group = stream.group(keyspace, &name)?.ok_or_else(corrupt)?;
         let mut fields = vec![("name", Reply::Bulk(name))];
@@ -167,10 +167,10 @@ fn describe_in_full(
 ) -> Result<Reply> {
     let progress = StreamProgress::of(keyspace, stream)?;
     let positions = 0..count.min(stream.entries.len());
-    let entries =
-        stream.entries.read(keyspace, positions, Direction::OldestFirst, MAX_REPLY_BYTES)?;
-    check_size(entries.iter().map(|entry| entry.reply_bytes()).sum())?;
-    let count = count.min(MAX_LISTED_ENTRIES);
+    let max_bytes = keyspace.allowance.reply_limit();
+    let entries = stream.entries.read(keyspace, positions, Direction::OldestFirst, max_bytes)?;
+    keyspace.allowance.check_reply(entries.iter().map(|entry| entry.reply_bytes()).sum())?;
+    let count = count.min(max_listed_entries(keyspace));
     let groups = map_groups(keyspace, stream, |keyspace, group| {
         let mut fields = offset_fields(group, &progress);
         fields.push(("pel-count", group.pending.len().into()));
@@ -199,7 +199,7 @@ fn list_pending(keyspace: &mut Keyspace<'_>, group: &mut Group, count: usize) ->
 
 fn list_consumers(keyspace: &mut Keyspace<'_>, group: &mut Group, count: usize) -> Result<Reply> {
     let mut replies = Vec::new();
-    let mut collected = CollectedBytes::default();
+    let mut collected = CollectedBytes::within_budget(keyspace);
     for (name, consumer) in group.consumers(keyspace)? {
         let found = group.pending.find(keyspace, Some(consumer.id), &ALL_IDS, count, |_| true)?;
         let describe = |PendingEntry { id, delivery }| {

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use super::{elapsed_ms, now_ms, open_group, parse_count, parse_end, parse_ids, parse_start};
+use crate::ITEM_BYTES;
 use crate::arguments::{Arguments, Keyword};
 use crate::collections::CollectedBytes;
 use crate::collections::stream::{Delivery, Direction, Group, PendingEntry, Stream, StreamId};
@@ -12,10 +13,11 @@ use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::integer;
 use crate::reply::Reply;
-use crate::{ITEM_BYTES, MAX_REPLY_BYTES};
 
 /// More pending entries than this exceed the size of a reply.
-pub(super) const MAX_LISTED_ENTRIES: usize = MAX_REPLY_BYTES / (4 * ITEM_BYTES);
+pub(super) fn max_listed_entries(keyspace: &Keyspace<'_>) -> usize {
+    keyspace.allowance.reply_limit() / (4 * ITEM_BYTES)
+}
 
 /// `XACK key group id [id ...]`
 pub(super) fn xack(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -109,10 +111,10 @@ fn list(
     };
     let latest_ms = now_ms(keyspace).saturating_sub(query.min_idle_ms);
     let is_idle = |delivery: &Delivery| query.min_idle_ms <= 0 || delivery.time_ms <= latest_ms;
-    let count = query.count.min(MAX_LISTED_ENTRIES);
+    let count = query.count.min(max_listed_entries(keyspace));
     let found = group.pending.find(keyspace, consumer, &query.ids, count, is_idle)?;
     let mut replies = Vec::with_capacity(found.len());
-    let mut collected = CollectedBytes::default();
+    let mut collected = CollectedBytes::within_budget(keyspace);
     for PendingEntry { id, delivery } in found {
         let reply = Reply::Array(vec![
             Reply::text(id),

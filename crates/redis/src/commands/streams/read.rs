@@ -19,7 +19,7 @@ use crate::collections::stream::{
 use crate::commands::{Call, Command, Effect};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
-use crate::reply::{Reply, check_size};
+use crate::reply::Reply;
 use crate::wait::{Awaited, Wait, parse_timeout_ms};
 
 /// A reply takes no further entry at this size. The client reads the rest with its next command, whereas
@@ -380,7 +380,7 @@ impl GroupRead<'_> {
             let delivery = Delivery { time_ms: now_ms(keyspace), count, ..pending.delivery };
             group.pending.set(keyspace, pending.id, delivery)?;
             self.reply.bytes += entry.reply_bytes();
-            check_size(self.reply.bytes)?;
+            keyspace.allowance.check_reply(self.reply.bytes)?;
             replies.push(entry_reply(entry));
         }
         Ok(Reply::Array(replies))

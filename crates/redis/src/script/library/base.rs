@@ -5,7 +5,7 @@ use mlua::{Function, Lua, Table, Value};
 
 use super::{Invocation, Library, Outcome, c_string};
 use crate::script::cache::sha1;
-use crate::script::limits::MAX_SCRIPT_BYTES;
+use crate::script::limits::MAX_CHUNK_BYTES;
 
 /// The chunk name of every script.
 pub(in crate::script) const SCRIPT_NAME: &str = "@user_script";
@@ -39,8 +39,8 @@ fn loadstring(call: &Invocation<'_>) -> Outcome {
     call.limits.check_now(call.lua)?;
     let code = call.string(1)?;
     let code = code.as_bytes();
-    if code.len() > MAX_SCRIPT_BYTES {
-        return call.results((Value::Nil, format!("the chunk exceeds {MAX_SCRIPT_BYTES} bytes")));
+    if code.len() > MAX_CHUNK_BYTES {
+        return call.results((Value::Nil, format!("the chunk exceeds {MAX_CHUNK_BYTES} bytes")));
     }
     let name = call.string(2)?;
     let name = String::from_utf8_lossy(c_string(&name.as_bytes())).into_owned();

@@ -5,7 +5,6 @@
 use mlua::{Table, Value};
 
 use super::{Failure, Invocation, Outcome, array_index, type_name};
-use crate::script::limits::check_buffer;
 use crate::script::values::as_number;
 
 /// The size of the parts in which a long string is escaped, with a check of the limits after each.
@@ -56,7 +55,7 @@ fn unserializable(value_type: &str, reason: &str) -> Failure {
 
 impl Encoder<'_> {
     fn check_limits(&self) -> Outcome<()> {
-        check_buffer(self.out.len())?;
+        self.call.limits.check_buffer(self.out.len())?;
         self.call.check_limits()
     }
 

@@ -5,7 +5,6 @@ use rmp::Marker;
 use rmp::encode::{self, ValueWriteError};
 
 use super::{Failure, Invocation, Library, MAX_RESULTS, Outcome, array_index};
-use crate::script::limits::check_buffer;
 use crate::script::values::{as_number, truncate};
 
 /// A table at this depth is encoded as `nil`, which also ends a cycle.
@@ -46,7 +45,9 @@ struct Encoder<'a> {
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Outcome<()> {
         self.call.check_limits()?;
-        check_buffer(self.out.len() + value.as_string().map_or(0, |text| text.as_bytes().len()))?;
+        self.call.limits.check_buffer(
+            self.out.len() + value.as_string().map_or(0, |text| text.as_bytes().len()),
+        )?;
         if let Some(number) = as_number(value) {
             return self.number(number);
         }

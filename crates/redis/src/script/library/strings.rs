@@ -3,7 +3,6 @@
 use mlua::{MultiValue, Value};
 
 use super::{Failure, Invocation, Library, Outcome, c_string};
-use crate::script::limits::check_buffer;
 use crate::script::pattern::{self, Capture, Match};
 
 /// `string.find` searches for plain text if the pattern has none of these.
@@ -91,6 +90,6 @@ fn rep(call: &Invocation<'_>) -> Outcome {
     let text = call.string(1)?;
     let text = text.as_bytes();
     let count = usize::try_from(call.integer(2)? as i32).unwrap_or(0);
-    check_buffer(text.len().saturating_mul(count))?;
+    call.limits.check_buffer(text.len().saturating_mul(count))?;
     call.results(call.new_string(&text.repeat(count))?)
 }

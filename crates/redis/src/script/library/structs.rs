@@ -5,7 +5,6 @@
 use mlua::{MultiValue, Value};
 
 use super::{Failure, Invocation, Library, MAX_RESULTS, Outcome, c_string};
-use crate::script::limits::check_buffer;
 use crate::script::values::truncate;
 
 const MAX_INTEGER_BYTES: usize = 32;
@@ -168,7 +167,7 @@ fn pack_string(
     // Redis reports the position after that of the argument.
     let too_short = || call.bad_argument(position + 1, "string too short");
     let bytes = string.get(..len).ok_or_else(too_short)?;
-    check_buffer(packed.len() + len)?;
+    call.limits.check_buffer(packed.len() + len)?;
     packed.extend_from_slice(bytes);
     if field.field_type == FieldType::Terminated {
         packed.push(0);
