@@ -56,7 +56,13 @@ impl GroupTime {
 
     /// Milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.local_ms().saturating_add_signed(self.start_ms.load(Relaxed))
+        self.ms_at(self.clock.now())
+    }
+
+    /// Like [`Self::now_ms`], for a caller that has just read the clock.
+    pub(crate) fn ms_at(&self, now: Instant) -> u64 {
+        let local_ms = now.saturating_duration_since(self.start).as_millis() as u64;
+        local_ms.saturating_add_signed(self.start_ms.load(Relaxed))
     }
 
     /// Microseconds since 1970.

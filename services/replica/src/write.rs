@@ -240,15 +240,17 @@ pub(crate) enum AckOutcome {
     By(u32),
     /// A newer primary took over.
     Lost,
-    /// The WAL had no capacity, so nothing was written.
+    /// The write has not reached the WAL, so it has no effect.
     Rejected(LogRejection),
 }
 
-/// The reason why the WAL rejected an append.
+/// The reason why an evaluated write was not logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogRejection {
     QueueFull,
     DiskFull,
+    NotPrimary,
+    SwitchingOver,
 }
 
 impl From<LogRejection> for WriteError {
@@ -256,6 +258,8 @@ impl From<LogRejection> for WriteError {
         match rejection {
             LogRejection::QueueFull => Self::Overloaded,
             LogRejection::DiskFull => Self::DiskFull,
+            LogRejection::NotPrimary => Self::NoPrimary,
+            LogRejection::SwitchingOver => Self::SwitchingOver,
         }
     }
 }

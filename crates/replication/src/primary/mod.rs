@@ -248,11 +248,12 @@ impl Primary {
         self.effects.extend(confirmed.into_iter().map(|ticket| Effect::Leads { ticket }));
     }
 
-    /// Rolls the log back to `last` after an append failed for lack of space. Returns the writers
+    /// Rolls the log back to `last` after an append failed or was withheld. Returns the writers
     /// that waited for the removed entries.
     pub fn roll_back(&mut self, last: Head) -> Vec<Ticket> {
         assert!(self.durable <= last.index(), "durable entries cannot be rolled back");
         self.head = last;
+        self.unlogged.retain(|entry| entry.position.index <= last.index());
         self.epochs.truncate(last.index());
         self.tokens.roll_back(last.index());
         self.waiting.take_after(last.index())
@@ -382,6 +383,25 @@ impl Primary {
             self.effects.insert(at, Effect::Append { token, entries });
         }
         std::mem::take(&mut self.effects)
+    }
+
+    /// Like [`Self::take_effects`], but the [unlogged entries](Self::unlogged) stay for a later log
+    /// write. The primary must be [open](Self::is_open).
+    pub fn take_effects_except_append(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Returns the appended entries that are in no log write yet.
+    #[must_use]
+    pub fn unlogged(&self) -> &[Entry] {
+        &self.unlogged
+    }
+
+    /// Takes the oldest unlogged entry as a log write of its own. The primary must be
+    /// [open](Self::is_open).
+    pub fn take_first_unlogged(&mut self) -> Option<(IoToken, Entry)> {
+        let index = self.unlogged.first()?.position.index;
+        Some((self.tokens.next(index), self.unlogged.remove(0)))
     }
 
     /// Returns true once the epoch and its first entry are durable. Until then, neither may be

@@ -202,3 +202,23 @@ fn rolled_back_append_leaves_no_trace() {
     settle(&mut primary);
     assert_eq!(primary.commit(), index);
 }
+
+#[test]
+fn withheld_entry_delays_no_acknowledgement_and_can_be_rolled_back() {
+    let mut primary = fresh(0);
+    settle(&mut primary);
+    for ticket in [Ticket(1), Ticket(2)] {
+        let index = primary.append(Bytes::new()).unwrap().index;
+        primary.wait(ticket, index, AckLevel::Quorum);
+    }
+    let (token, first) = primary.take_first_unlogged().unwrap();
+    primary.persisted(token);
+    let effects = primary.take_effects_except_append();
+    assert!(
+        matches!(effects[..], [Effect::Commit { .. }, Effect::Acked { ticket: Ticket(1), .. }]),
+        "{effects:?}"
+    );
+    assert_eq!(primary.unlogged().len(), 1);
+    assert_eq!(primary.roll_back(first.head()), [Ticket(2)]);
+    assert!(primary.take_effects().is_empty());
+}

@@ -43,7 +43,7 @@ pub(crate) struct DataDir {
 
 impl DataDir {
     /// Reads the manifest and checks that the directory belongs to this service, node and group.
-    fn load(config: &Settings) -> Result<Self, DirectoryError> {
+    pub(crate) fn load(config: &Settings) -> Result<Self, DirectoryError> {
         let path = config.base.data_dir.clone();
         let node = &config.base.node;
         let found = Manifest::load(&path)?;

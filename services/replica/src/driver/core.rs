@@ -1,6 +1,8 @@
 //! The replication core in either role, behind one interface.
 
-use replication::{Effect, Epoch, Epochs, Head, Index, IoToken, Primary, Recovered, Replica};
+use replication::{
+    Effect, Entry, Epoch, Epochs, Head, Index, IoToken, Primary, Recovered, Replica,
+};
 
 /// The state machine of the primary or of a replica.
 pub(crate) enum Core {
@@ -20,6 +22,18 @@ macro_rules! either {
 impl Core {
     pub(crate) const fn is_primary(&self) -> bool {
         matches!(self, Self::Primary(_))
+    }
+
+    pub(super) fn is_open_primary(&self) -> bool {
+        matches!(self, Self::Primary(primary) if primary.is_open())
+    }
+
+    /// Returns the entries that a primary has not submitted to the WAL yet.
+    pub(super) fn unlogged(&self) -> &[Entry] {
+        match self {
+            Self::Primary(primary) => primary.unlogged(),
+            Self::Replica(_) => &[],
+        }
     }
 
     pub(crate) const fn primary(&mut self) -> Option<&mut Primary> {

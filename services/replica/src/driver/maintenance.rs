@@ -123,6 +123,7 @@ impl Driver {
         self.wake_sweep();
         self.expire_fences();
         self.expire_conflict();
+        self.tick_backpressure();
         self.pause.cancel_if_overdue(self.clock.now());
         self.waiters.remove_matching(BlockingWrite::is_cancelled);
         self.follow_primary_time();
@@ -167,11 +168,16 @@ impl Driver {
     /// Logs the expiry of the keys that the engine found, unless they have changed since.
     pub(super) fn expire(&mut self, expired: Vec<(Bytes, Position)>) {
         self.maintenance.is_scanning_expired = false;
+        if !expired.is_empty() {
+            // The open turn may have changed a key.
+            self.seal_shared_entry();
+        }
         let may_be_more = expired.len() == EXPIRED_MAX;
         let unchanged =
             expired.into_iter().filter(|(key, version)| self.has_version(key, *version));
         let keys: Vec<_> = unchanged.map(|(key, _)| key).collect();
-        if !keys.is_empty() && self.may_write().is_ok() {
+        // Fast writers keep the tail full. Expiry exceeds its limit by one scan.
+        if !keys.is_empty() && (self.may_write().is_ok() || self.waits_for_tail()) {
             // If the append fails, the next scan finds the keys again.
             self.maintenance.expiring = self.log_expiry(keys).filter(|_| may_be_more);
         }

@@ -6,6 +6,7 @@
 //! **Invariant:** everything that is visible in a view is durable in the log.
 
 mod appended;
+mod backpressure;
 mod conflict;
 mod core;
 mod deletions;
@@ -26,6 +27,8 @@ mod roles;
 mod shared_entry;
 mod slots;
 mod spanning;
+#[cfg(test)]
+mod tests;
 mod turn;
 mod wait_queues;
 mod waiters;
@@ -67,7 +70,7 @@ use crate::store::engine::{DecodedEntry, Engine, EngineError};
 use crate::store::tail::Tail;
 use crate::time::GroupTime;
 use crate::view::{KeyStatistics, Quarantine, View, ViewSignals, position_at};
-use crate::write::AckOutcome;
+use crate::write::{AckOutcome, LogRejection};
 
 use self::core::Core;
 use self::disk_space::Reclamation;
@@ -88,9 +91,9 @@ type Result<T, E = DriverError> = std::result::Result<T, E>;
 
 /// Capacity of the input and proposal queues. A full proposal queue rejects writes.
 const INBOX_MAX: usize = 4096;
-/// Maximum number of inputs per iteration. Their entries share one WAL write (group commit).
+/// Maximum number of inputs, and of proposals, that one iteration receives.
 const BURST_MAX: usize = 512;
-/// Size at which a burst is submitted early. Well below the capacity of the WAL's queue.
+/// Size at which a turn is full. Well below the capacity of the WAL's queue.
 const BURST_BYTES: usize = 2 * 1024 * 1024;
 /// Time after which the rest of a burst waits for the next iteration. Scripts can take long.
 const BURST_TIME: Duration = Duration::from_millis(50);
@@ -125,6 +128,9 @@ pub(crate) struct Driver {
     durable: watch::Receiver<Durable>,
     inbox: mpsc::Receiver<Input>,
     writes: mpsc::Receiver<Proposal>,
+    /// Received from `writes`, and not evaluated yet.
+    proposals: VecDeque<Proposal>,
+    backpressure: backpressure::Backpressure,
     pause: Pause,
     pub(crate) pause_status: Arc<mutex::Mutex<PauseStatus>>,
     tail: Tail,
@@ -180,6 +186,13 @@ pub(crate) struct Driver {
     signals: watch::Sender<ViewSignals>,
 }
 
+/// The reason for an iteration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wakeup {
+    Proposals,
+    Event,
+}
+
 /// Moves `timer` to `deadline`, and returns whether there is one.
 fn set_timer(timer: Pin<&mut Sleep>, deadline: Option<Instant>) -> bool {
     let Some(deadline) = deadline else { return false };
@@ -199,7 +212,6 @@ impl Driver {
         let mut ticks = tokio::time::interval(maintenance::TICK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut burst = Vec::with_capacity(BURST_MAX);
-        let mut proposals = Vec::with_capacity(BURST_MAX);
         // A primary starts its epoch first.
         self.execute_effects(&stop).await?;
         // These futures outlive an iteration, so that they are registered once. Registering a timer can
@@ -209,21 +221,24 @@ impl Driver {
         let mut waiter_timer = pin!(sleep_until(self.last_batch_at));
         loop {
             let is_accepting = self.accepts_proposals();
-            let is_idle = proposals.is_empty() && !self.has_waiter_to_serve();
+            let is_idle = self.proposals.is_empty() && !self.has_waiter_to_serve();
             let next_batch_at = self.is_batch_delayed.then(|| self.last_batch_at + APPLY_INTERVAL);
             let has_batch_timer = set_timer(batch_timer.as_mut(), next_batch_at);
             let has_waiter_timer = set_timer(waiter_timer.as_mut(), self.waiters.next_deadline());
+            let mut wakeup = Wakeup::Event;
             tokio::select! {
                 () = &mut stopped => {
+                    self.withdraw_turn(LogRejection::NotPrimary);
+                    self.as_primary.send_replies();
                     self.save_growth();
                     return Ok(());
                 }
                 _ = self.durable.changed() => (),
-                () = ready(()), if is_accepting && !is_idle => (),
-                received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_accepting && is_idle => {
-                    if received == 0 {
-                        return Ok(());
-                    }
+                () = ready(()), if is_accepting && !is_idle => wakeup = Wakeup::Proposals,
+                received = self.writes.recv(), if is_accepting && is_idle => {
+                    let Some(proposal) = received else { return Ok(()) };
+                    self.proposals.push_back(proposal);
+                    wakeup = Wakeup::Proposals;
                 }
                 received = self.inbox.recv_many(&mut burst, BURST_MAX) => {
                     if received == 0 {
@@ -236,81 +251,105 @@ impl Driver {
                 () = &mut waiter_timer, if has_waiter_timer => (),
                 _ = ticks.tick() => self.tick()?,
             }
-            self.drain_ready_events(&mut burst)?;
-            for input in burst.drain(..) {
-                self.handle(input)?;
-            }
-            self.start_leadership_check();
-            self.propose_burst(&mut proposals, &stop).await?;
-            self.end_waits();
-            self.execute_effects(&stop).await?;
-            self.change_roles(&stop).await?;
-            // Publish before applying: the engine must not get ahead of the latest view.
-            self.publish();
-            self.release_messages();
-            self.seal_bus();
-            self.as_primary.send_replies();
-            self.send_apply_batch();
-            self.send_report();
-            if !proposals.is_empty() || self.waiters.has_candidates() {
+            self.iterate(wakeup, &mut burst, &stop).await?;
+            if !self.proposals.is_empty() || self.waiters.has_candidates() {
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Removes and evaluates proposals until none is left or [`BURST_TIME`] has passed. The waiters
-    /// that one has woken run before the next.
-    async fn propose_burst(
+    /// Handles `inputs` and all other ready events, and evaluates proposals.
+    async fn iterate(
         &mut self,
-        proposals: &mut Vec<Proposal>,
+        wakeup: Wakeup,
+        inputs: &mut Vec<Input>,
         stop: &CancellationToken,
     ) -> Result<()> {
-        let end = self.clock.now() + BURST_TIME;
-        self.end_pause()?;
-        let mut rest = proposals.drain(..);
-        while !self.pause.is_active() {
-            if self.as_primary.unlogged_bytes >= BURST_BYTES {
-                self.execute_effects(stop).await?;
-            }
-            if self.has_waiter_to_serve() {
-                // One push can wake many waiters, whose entries must not overflow the WAL's queue.
-                if !self.accepts_proposals() {
-                    break;
-                }
-                self.serve_waiter();
-            } else {
-                let Some(next) = rest.next() else { break };
-                // A key that has expired for one proposal must not be live for the next.
-                self.propose(next, self.time.now_ms())?;
-            }
-            if self.clock.now() > end {
-                break;
-            }
+        let has_events = self.drain_ready_events(inputs)? || wakeup == Wakeup::Event;
+        for input in inputs.drain(..) {
+            self.handle(input)?;
         }
-        let rest = Vec::from_iter(rest);
-        proposals.extend(rest);
+        self.start_leadership_check();
+        self.propose_burst()?;
+        if !has_events && self.keeps_turn_open() {
+            // Nothing that a reader or a replica can see has changed.
+            return Ok(());
+        }
+        self.end_waits();
+        self.execute_effects(stop).await?;
+        self.change_roles(stop).await?;
+        // Publish before applying: the engine must not get ahead of the latest view.
+        self.publish();
+        self.release_messages();
+        self.seal_bus();
+        self.as_primary.send_replies();
+        self.send_apply_batch();
+        self.send_report();
         Ok(())
     }
 
+    /// Evaluates proposals until none is left or accepted, or [`BURST_TIME`] has passed. The waiters
+    /// that one has woken run before the next.
+    fn propose_burst(&mut self) -> Result<()> {
+        self.end_pause()?;
+        self.report_backpressure();
+        self.receive_proposals(BURST_MAX);
+        let mut end = None;
+        while self.accepts_proposals() {
+            let has_waiter = self.has_waiter_to_serve();
+            if !has_waiter && self.proposals.is_empty() {
+                break;
+            }
+            let now = self.clock.now();
+            if now > *end.get_or_insert_with(|| now + BURST_TIME) {
+                break;
+            }
+            if has_waiter {
+                self.serve_waiter();
+            } else if let Some(next) = self.proposals.pop_front() {
+                // A key that has expired for one proposal must not be live for the next.
+                self.propose(next, self.time.ms_at(now))?;
+            }
+        }
+        self.report_backpressure();
+        Ok(())
+    }
+
+    fn receive_proposals(&mut self, limit: usize) {
+        while self.proposals.len() < limit
+            && let Ok(proposal) = self.writes.try_recv()
+        {
+            self.proposals.push_back(proposal);
+        }
+    }
+
     /// Adds all other ready events to this iteration, because each published view wakes other
-    /// tasks.
-    fn drain_ready_events(&mut self, burst: &mut Vec<Input>) -> Result<()> {
+    /// tasks. Returns whether there were any.
+    fn drain_ready_events(&mut self, burst: &mut Vec<Input>) -> Result<bool> {
+        let in_flight = self.tokens.len();
         self.on_durable()?;
+        let mut has_results = self.tokens.len() < in_flight;
         while let Ok(result) = self.apply_results.try_recv() {
             self.on_apply_result(result)?;
+            has_results = true;
         }
         while burst.len() < BURST_MAX
             && let Ok(input) = self.inbox.try_recv()
         {
             burst.push(input);
         }
-        Ok(())
+        Ok(has_results || !burst.is_empty())
     }
 
-    /// Returns whether to receive proposals. A primary batches them while a WAL write is in flight;
-    /// a replica only rejects them.
-    fn accepts_proposals(&self) -> bool {
-        (self.tokens.is_empty() && !self.pause.is_active()) || !self.core.is_primary()
+    /// Returns whether to evaluate proposals. Otherwise they wait. A replica only rejects them.
+    fn accepts_proposals(&mut self) -> bool {
+        if !self.core.is_primary() {
+            return true;
+        }
+        self.core.is_open_primary()
+            && !self.pause.is_active()
+            && !self.is_turn_full()
+            && !self.waits_for_tail()
     }
 
     fn handle(&mut self, input: Input) -> Result<()> {
@@ -359,19 +398,27 @@ impl Driver {
         Ok(())
     }
 
-    /// Ends the turn, and executes the core's effects until there are none left.
+    /// Ends the turn if it is due, and executes the core's effects until there are none left.
     async fn execute_effects(&mut self, stop: &CancellationToken) -> Result<()> {
-        self.end_turn();
+        self.submit_parts()?;
         loop {
-            let effects = self.core.take_effects();
-            if effects.is_empty() {
-                self.as_primary.unlogged_bytes = 0;
-                self.as_primary.shrinking.clear();
-                self.as_primary.barrier = None;
-                return Ok(());
+            let ends_turn = !self.keeps_turn_open();
+            if ends_turn {
+                self.end_turn();
             }
+            let effects = match &mut self.core {
+                Core::Primary(primary) if !ends_turn => primary.take_effects_except_append(),
+                other => other.take_effects(),
+            };
+            let is_done = effects.is_empty();
             for effect in effects {
                 self.perform(effect, stop).await?;
+            }
+            if ends_turn {
+                self.as_primary.start_turn();
+            }
+            if is_done {
+                return Ok(());
             }
         }
     }
@@ -389,13 +436,7 @@ impl Driver {
                 self.tokens.push_back((wal_token, token));
             }
             Effect::Append { token, entries }
-                if self.core.is_primary() && entries.iter().any(log::parts::is_part) =>
-            {
-                self.log_parts(token, &entries).await?;
-            }
-            Effect::Append { token, entries }
-                if self.core.primary().is_some_and(|primary| primary.is_open())
-                    && !self.is_log_inside_write() =>
+                if self.core.is_open_primary() && !self.is_log_inside_write() =>
             {
                 self.append(token, &entries)?
             }
@@ -486,10 +527,6 @@ impl Driver {
     /// Records that the WAL has accepted `entries`.
     fn on_appended(&mut self, wal_token: storage::IoToken, token: IoToken, entries: &[Entry]) {
         self.tokens.push_back((wal_token, token));
-        self.advance_logged(entries);
-    }
-
-    fn advance_logged(&mut self, entries: &[Entry]) {
         if self.core.is_primary() {
             self.tail_cache.push(entries);
         }
@@ -565,14 +602,19 @@ impl Driver {
         if *self.epochs != *self.core.epochs() {
             self.epochs = Arc::new(self.core.epochs().clone());
         }
-        let durable = self.core.durable();
+        let (head, durable) = if self.core.is_open_primary() {
+            // A strong read waits for the commit of what is visible, which must not be half of a write.
+            (self.logged, self.tail.parts.boundary(self.core.durable()))
+        } else {
+            (self.core.head(), self.core.durable())
+        };
         // Readers of committed entries must find each write complete or abandoned.
         let commit = self.tail.parts.boundary(self.core.commit());
         let view = View {
             role: if self.core.is_primary() { Role::Primary } else { Role::Replica },
             slots: self.slots.as_mut().map(|slots| slots.visible(durable, commit)),
             epoch: self.core.epoch(),
-            head: self.core.head(),
+            head,
             first_hash: self.tail.head_at(Index(1)).map(|head| head.hash),
             first: self.maintenance.first,
             visible: position_at(durable, &self.epochs),

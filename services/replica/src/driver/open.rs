@@ -117,6 +117,8 @@ pub(crate) fn open(
         durable: log.wal().durable(),
         inbox: inbox_receiver,
         writes: write_receiver,
+        proposals: Default::default(),
+        backpressure: Default::default(),
         tokens: Default::default(),
         logged: core.head(),
         sent: applied,

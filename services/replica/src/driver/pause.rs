@@ -30,6 +30,8 @@ pub(crate) enum PauseStatus {
     Active {
         now_ms: u64,
     },
+    /// The driver evaluates no proposal until its tail has shrunk.
+    Backlogged,
     EndedAt(Instant),
 }
 
@@ -117,7 +119,7 @@ impl Driver {
             visible: self.core.head().position,
             ..View::empty(Arc::clone(&self.engine))
         };
-        let guard = self.report_pause(now_ms);
+        let guard = self.report_pause(PauseStatus::Active { now_ms });
         let (resume, write) = oneshot::channel();
         if request.send(Ok(PausedWrites { view, now_ms, resume })).is_ok() {
             let deadline = self.clock.now() + self.config.redis.command_timeout() + PAUSE_MARGIN;
@@ -126,15 +128,15 @@ impl Driver {
     }
 
     /// Makes queued writes wait beyond their deadline.
-    pub(super) fn report_pause(&self, now_ms: u64) -> StatusGuard {
-        *self.pause_status.lock() = PauseStatus::Active { now_ms };
+    pub(super) fn report_pause(&self, status: PauseStatus) -> StatusGuard {
+        *self.pause_status.lock() = status;
         StatusGuard { status: Arc::clone(&self.pause_status), clock: self.clock.clone() }
     }
 
-    /// Evaluates the write that ends the pause, if it has arrived.
+    /// Evaluates the write that ends the pause, if it has arrived and can start a turn.
     pub(super) fn end_pause(&mut self) -> Result<()> {
         match std::mem::take(&mut self.pause) {
-            Pause::Ending(write) => {
+            Pause::Ending(write) if !self.has_unlogged_entries() => {
                 self.turn.may_span_entries = true;
                 self.propose(*write, self.time.now_ms())?;
                 self.turn.may_span_entries = false;

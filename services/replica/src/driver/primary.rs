@@ -52,7 +52,7 @@ pub(super) struct PrimaryState {
     pub(super) awaited_index: Index,
     /// Write results to send after the next view is published.
     pending_replies: Vec<(Vec<ReplySender>, AckOutcome)>,
-    /// The no-op entry that the barriers of this iteration share.
+    /// The no-op entry that the barriers of this turn share.
     pub(super) barrier: Option<Position>,
     /// Leadership checks requested in this iteration. They share a ticket.
     pub(super) pending_checks: Vec<oneshot::Sender<()>>,
@@ -74,6 +74,13 @@ impl PrimaryState {
         let others = config.replication.others(node);
         let replicas = others.into_iter().map(|member| member.name.into()).collect();
         Self { replicas, ..Self::default() }
+    }
+
+    /// Forgets the entries of a turn that has been submitted or rejected.
+    pub(super) fn start_turn(&mut self) {
+        self.unlogged_bytes = 0;
+        self.shrinking.clear();
+        self.barrier = None;
     }
 
     /// Returns a new ticket, whose outcome goes to all of `replies`.
@@ -363,7 +370,7 @@ impl Driver {
         self.append_command(command).map_err(write_error)
     }
 
-    /// Appends a no-op entry to wait on, or reuses the one of this iteration.
+    /// Appends a no-op entry to wait on, or reuses the one of this turn.
     pub(super) fn barrier(&mut self) -> Result<AcceptedWrite, WriteError> {
         self.may_write()?;
         let position = match self.as_primary.barrier {
@@ -374,7 +381,7 @@ impl Driver {
         Ok(AcceptedWrite { position, outcome: Outcome::WRITTEN })
     }
 
-    /// Appends a command to the core. It reaches the WAL at the end of this iteration.
+    /// Appends a command to the core. It reaches the WAL at the end of this turn.
     pub(super) fn append_command(&mut self, command: Command) -> Result<Position, Refused> {
         self.seal_shared_entry();
         let entry = self.append_to_core(command)?;
@@ -476,7 +483,9 @@ impl Driver {
     pub(super) fn join(&mut self, hello: &Hello) -> Result<JoinContext, JoinRefusal> {
         let group = self.config.replication.group.clone();
         let applied = self.engine.applied();
-        let Core::Primary(primary) = &mut self.core else { return Err(JoinRefusal::NotPrimary) };
+        if !self.core.is_primary() {
+            return Err(JoinRefusal::NotPrimary);
+        }
         if hello.group != group {
             return Err(JoinRefusal::OtherGroup { group });
         }
@@ -490,6 +499,10 @@ impl Driver {
         if hello.commit != Index::ZERO && hello.birth.is_some() && hello.birth != history {
             return Err(JoinRefusal::ForeignHistory);
         }
+        if hello.epoch > self.core.epoch() {
+            self.withdraw_turn(LogRejection::NotPrimary);
+        }
+        let primary = self.core.primary().ok_or(JoinRefusal::NotPrimary)?;
         primary.observe(hello.epoch);
         if !primary.is_open() || primary.fenced_by().is_some() {
             return Err(JoinRefusal::NotPrimary);

@@ -1,6 +1,6 @@
 //! Role changes: promises, promotion, demotion and switchover.
 //!
-//! A role changes only between iterations, when the WAL has accepted every appended entry.
+//! A role changes only between iterations, and withdraws the writes that are not in the WAL yet.
 
 use std::time::Instant;
 
@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Core, Driver, DriverError, Result};
 use crate::log::{READ_BYTES, nonce};
 use crate::store::engine::DecodedEntry;
+use crate::write::LogRejection;
 
 /// A request to change this node's role.
 pub(crate) enum RoleChange {
@@ -118,8 +119,9 @@ impl Driver {
         }
     }
 
-    /// Steps down. Pending writes end with an unknown outcome.
+    /// Steps down. Pending writes that are in the WAL end with an unknown outcome.
     fn demote(&mut self) {
+        self.withdraw_turn(LogRejection::NotPrimary);
         let applied = self.engine.applied();
         let first = self.tail.head_at(Index(1)).map(|head| head.hash);
         let history = applied.history.or(first);
@@ -190,6 +192,7 @@ impl Driver {
         let member = self.as_primary.replicas.iter().position(|name| **name == *to);
         if let Some(member) = member.filter(|_| self.core.is_primary()) {
             tracing::info!(to, "switchover started; pausing writes");
+            self.abandon_turn(LogRejection::SwitchingOver);
             self.pause.cancel();
             self.roles.switchover = Some((MemberId(member as u32), deadline, Some(reply)));
         }

@@ -195,7 +195,7 @@ impl Driver {
         let next = match command {
             SlotCommand::Reconcile { to } => {
                 slots.fences.lift(&to);
-                // An earlier barrier of this iteration may precede a transfer.
+                // An earlier barrier of this turn may precede a transfer.
                 self.as_primary.barrier = None;
                 return self.barrier();
             }

@@ -3,53 +3,61 @@
 //! **Invariant:** such a write ends a pause, and is the only write of its turn. The WAL can therefore
 //! reject its last entries without affecting the outcome of another write.
 
-use std::time::Duration;
-
+use replication::Primary;
 use replication::command::Command;
-use replication::{Entry, IoToken};
 use storage::SubmitError;
 
 use super::{Driver, Result};
-use crate::log;
+use crate::log::{self, parts};
 use crate::write::LogRejection;
 
-/// The WAL also gains capacity without a sync, when it has prepared a segment.
-const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Enough to fill one batch of the WAL while it syncs another.
+const PARTS_IN_FLIGHT_MAX: usize = 8;
 
 impl Driver {
-    /// Submits the entries as fast as the WAL accepts them. A full disk abandons the write.
-    pub(super) async fn log_parts(&mut self, token: IoToken, entries: &[Entry]) -> Result<()> {
-        let _paused = self.report_pause(self.time.now_ms());
-        let mut rest = entries;
-        while let Some((next, later)) = rest.split_at_checked(1) {
-            match self.log.wal().submit(vec![log::append(next)]) {
-                Ok(wal_token) if later.is_empty() => self.on_appended(wal_token, token, next),
-                Ok(_) => self.advance_logged(next),
-                Err(SubmitError::QueueFull) => {
-                    let _ =
-                        tokio::time::timeout(CAPACITY_POLL_INTERVAL, self.durable.changed()).await;
-                    self.on_durable()?;
-                    continue;
-                }
-                Err(SubmitError::DiskFull) => {
-                    self.abandon_write();
-                    break;
-                }
+    pub(super) fn is_submitting_parts(&self) -> bool {
+        self.core.unlogged().first().is_some_and(parts::is_part)
+    }
+
+    /// Submits the parts that the WAL accepts, and leaves the others to the next sync or tick. A full
+    /// disk abandons the write.
+    pub(super) fn submit_parts(&mut self) -> Result<()> {
+        if !self.is_submitting_parts() {
+            return Ok(());
+        }
+        self.element_marker.set_parts();
+        self.end_turn();
+        self.as_primary.start_turn();
+        while self.is_submitting_parts() && self.tokens.len() < PARTS_IN_FLIGHT_MAX {
+            match self.submit_next_part() {
+                Ok(()) => (),
+                Err(SubmitError::QueueFull) => break,
+                Err(SubmitError::DiskFull) => self.abandon_turn(LogRejection::DiskFull),
                 Err(error) => return Err(error.into()),
             }
-            rest = later;
-            // Without a new view, the stall detector would take the driver for hung.
-            self.published.send_modify(|_| ());
         }
         Ok(())
     }
 
-    /// Rejects the write, and ends its logged parts with a no-op, so that the engines can pass them.
-    fn abandon_write(&mut self) {
-        self.reject_unlogged(LogRejection::DiskFull);
-        if self.is_log_inside_write() {
+    fn submit_next_part(&mut self) -> Result<(), SubmitError> {
+        let next = &self.core.unlogged()[..1];
+        // A rejected submit would copy the part in every iteration.
+        self.log.wal().room_for(next[0].command.len(), false)?;
+        let wal_token = self.log.wal().submit(vec![log::append(next)])?;
+        if let Some((token, part)) = self.core.primary().and_then(Primary::take_first_unlogged) {
+            self.on_appended(wal_token, token, &[part]);
+        }
+        Ok(())
+    }
+
+    /// Withdraws the turn of a node that stays the primary. A no-op ends the logged parts, so that the
+    /// engines can pass them.
+    pub(super) fn abandon_turn(&mut self, reason: LogRejection) {
+        let had_parts = self.is_submitting_parts();
+        self.withdraw_turn(reason);
+        if had_parts && self.is_log_inside_write() {
             self.append_command(Command::Begin)
-                .expect("no input can fence or fill the core during a turn");
+                .expect("the core has accepted the parts, and is neither fenced nor fuller");
         }
     }
 

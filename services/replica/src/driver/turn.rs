@@ -5,6 +5,9 @@
 //! own, because clients identify it by its position. Each write is still evaluated by itself, against
 //! the effects of all earlier ones, so its errors and limits affect no other.
 //!
+//! A turn is evaluated while the previous one syncs, and stays open until that sync has ended. Until then
+//! no reader and no replica knows of it, so it can be withdrawn.
+//!
 //! **Invariant:** the shared entry is the next entry of the log. It is sealed before any other entry is
 //! appended, and before the turn ends.
 //! **Invariant:** the core gets its tickets only after that, so it cannot refuse the shared entry.
@@ -12,10 +15,15 @@
 use replication::command::{Change, Command};
 use replication::{AckLevel, Index, Position};
 
-use super::Driver;
 use super::shared_entry::{self, SharedEntry, key_of, size_of_changes};
+use super::{BURST_BYTES, Driver};
 use crate::log::annotation::Deletion;
-use crate::write::{ReplySender, WriteError};
+use crate::write::{LogRejection, ReplySender, WriteError};
+
+/// Maximum number of writes in a turn. It bounds the writes that log little or nothing.
+pub(super) const TURN_WRITES_MAX: usize = 2048;
+/// Maximum number of turns in the WAL's queue. Only a large turn joins another there.
+pub(super) const TURNS_IN_FLIGHT_MAX: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Turn {
@@ -25,6 +33,8 @@ pub(super) struct Turn {
     /// The current write ends a pause.
     pub(super) may_span_entries: bool,
     groups: Vec<AckGroup>,
+    /// The number of writes in `groups`.
+    writes: usize,
 }
 
 /// Writes that share a ticket, and so its outcome.
@@ -47,6 +57,7 @@ impl Turn {
         index: Index,
         logged: Index,
     ) {
+        self.writes += 1;
         let has_same_outcome = |group: &&mut AckGroup| {
             group.level == level && (group.index == index || group.index.min(index) > logged)
         };
@@ -61,6 +72,41 @@ impl Turn {
 }
 
 impl Driver {
+    pub(super) fn is_turn_full(&self) -> bool {
+        self.as_primary.unlogged_bytes >= BURST_BYTES
+            || self.turn.writes >= TURN_WRITES_MAX
+            || self.is_submitting_parts()
+    }
+
+    pub(super) fn has_unlogged_entries(&self) -> bool {
+        !self.turn.entry.is_empty() || !self.core.unlogged().is_empty()
+    }
+
+    /// Returns whether the turn waits for the WAL. A large one waits only for space in its queue, so
+    /// that one fsync can cover several.
+    pub(super) fn keeps_turn_open(&self) -> bool {
+        if self.is_submitting_parts() {
+            return true;
+        }
+        if self.tokens.is_empty() || !self.core.is_open_primary() || self.is_log_inside_write() {
+            return false;
+        }
+        let bytes = self.as_primary.unlogged_bytes;
+        // The margin covers the shared entry and the headers of the records.
+        bytes < BURST_BYTES
+            || self.tokens.len() >= TURNS_IN_FLIGHT_MAX
+            || self.log.wal().room_for(bytes + BURST_BYTES, false).is_err()
+    }
+
+    /// Rejects the writes that are not completely in the WAL, so that their clients can retry them.
+    pub(super) fn withdraw_turn(&mut self, reason: LogRejection) {
+        self.end_turn();
+        if self.has_unlogged_entries() {
+            self.reject_unlogged(reason);
+        }
+        self.as_primary.start_turn();
+    }
+
     /// Returns the position of the newest entry, which may be the shared one.
     pub(super) fn newest_position(&self) -> Position {
         let head = self.core.head().position;
@@ -97,13 +143,14 @@ impl Driver {
         let changes = self.turn.entry.take();
         let entry = self
             .append_to_core(Command::Write { changes })
-            .expect("no input can fence or fill the core during a turn");
+            .expect("a turn ends before the core is fenced or gets more tickets");
         self.push_appended(entry);
     }
 
     /// Seals the shared entry, and gives the core a ticket for each group of writes.
     pub(super) fn end_turn(&mut self) {
         self.seal_shared_entry();
+        self.turn.writes = 0;
         for AckGroup { level, index, replies } in self.turn.groups.drain(..) {
             let ticket = self.as_primary.ticket(replies);
             if level != AckLevel::Async {

@@ -245,7 +245,7 @@ impl BlockingCommand {
         let now = Instant::now();
         error.is_transient()
             && (now < *self.retry_deadline.get_or_init(|| now + timeout)
-                || self.server.replica.are_writes_paused())
+                || self.server.replica.are_writes_held())
     }
 
     fn retry_or_fail(&self, error: WriteError, tracer: &Tracer) -> Next {

@@ -52,7 +52,7 @@ impl Server {
                 result => return result.map_err(write_error),
             };
             let deadline = *retry_deadline.get_or_insert_with(|| replica.deadline_or_default(None));
-            if replica.shared.clock.now() >= deadline && !replica.are_writes_paused() {
+            if replica.shared.clock.now() >= deadline && !replica.are_writes_held() {
                 return Err(write_error(error));
             }
             sleep(RETRY_DELAY).await;

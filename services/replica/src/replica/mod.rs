@@ -132,7 +132,7 @@ impl ReplicaHandle {
         let status = *self.shared.pause_status.lock();
         match status {
             PauseStatus::Active { now_ms } => now_ms,
-            PauseStatus::Never | PauseStatus::EndedAt(_) => self.now_ms(),
+            PauseStatus::Never | PauseStatus::Backlogged | PauseStatus::EndedAt(_) => self.now_ms(),
         }
     }
 

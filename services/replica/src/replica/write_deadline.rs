@@ -1,4 +1,4 @@
-//! Extends the deadline of a write that waits behind a [long one](crate::driver::PausedWrites).
+//! Extends the deadline of a write that waits behind a [long one](crate::driver::PausedWrites) or a backlog.
 
 use std::time::Instant;
 
@@ -27,12 +27,20 @@ impl ReplicaHandle {
         matches!(*self.shared.pause_status.lock(), PauseStatus::Active { .. })
     }
 
+    /// Returns whether writes wait for a long one or for a backlog.
+    pub(crate) fn are_writes_held(&self) -> bool {
+        matches!(
+            *self.shared.pause_status.lock(),
+            PauseStatus::Active { .. } | PauseStatus::Backlogged
+        )
+    }
+
     /// Returns the default deadline as counted from the latest pause, unless that has passed.
     pub(crate) fn deadline_after_pause(&self) -> Option<Instant> {
         let now = self.shared.clock.now();
         let start = match *self.shared.pause_status.lock() {
             PauseStatus::Never => return None,
-            PauseStatus::Active { .. } => now,
+            PauseStatus::Active { .. } | PauseStatus::Backlogged => now,
             PauseStatus::EndedAt(end) => end,
         };
         let deadline = start + self.shared.config.replication.wait_timeout();
@@ -57,7 +65,7 @@ impl ReplicaHandle {
         }
         // The order matters: a paused driver is not evaluating this write, and later skips it.
         pending.acked.close();
-        let is_withdrawn = self.are_writes_paused() && pending.accepted.get().is_none();
+        let is_withdrawn = self.are_writes_held() && pending.accepted.get().is_none();
         is_withdrawn.then_some(Err(WriteError::Overloaded))
     }
 }
