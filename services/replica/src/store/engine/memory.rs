@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -9,9 +10,15 @@ use replication::Position;
 use replication::command::Record;
 use replication::digest::{Digest, Sum};
 
-use super::{Applied, DecodedEntry, Engine, Records, Result, Snapshot};
+use super::{Applied, DecodedEntry, Engine, EngineError, Records, Result, Snapshot};
 
-pub(crate) struct Memory(Mutex<State>);
+type Hold = Arc<Mutex<Receiver<()>>>;
+
+pub(crate) struct Memory {
+    state: Mutex<State>,
+    /// The keys that never enter memory, and the channels that hold their reads.
+    held: Mutex<BTreeMap<Bytes, Hold>>,
+}
 
 #[derive(Clone)]
 struct State {
@@ -21,7 +28,15 @@ struct State {
 
 impl Memory {
     pub(crate) fn new(group: &str) -> Self {
-        Self(Mutex::new(State { applied: Applied::empty(group), records: BTreeMap::new() }))
+        let state = State { applied: Applied::empty(group), records: BTreeMap::new() };
+        Self { state: Mutex::new(state), held: Mutex::default() }
+    }
+
+    /// Makes every read of `key` a miss, which waits for a message or until the sender is dropped.
+    pub(crate) fn hold(&self, key: Bytes) -> SyncSender<()> {
+        let (release, released) = sync_channel(0);
+        self.held.lock().unwrap().insert(key, Arc::new(Mutex::new(released)));
+        release
     }
 }
 
@@ -37,12 +52,21 @@ impl State {
 }
 
 impl Engine for Memory {
+    fn get_in_memory(&self, key: &[u8]) -> Result<Option<Record>> {
+        let is_held = self.held.lock().unwrap().contains_key(key);
+        if is_held { Err(EngineError::NotInMemory) } else { self.get(key) }
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Record>> {
-        Ok(self.0.lock().unwrap().records.get(key).cloned())
+        let held = self.held.lock().unwrap().get(key).cloned();
+        if let Some(released) = held {
+            let _ = released.lock().unwrap().recv();
+        }
+        Ok(self.state.lock().unwrap().records.get(key).cloned())
     }
 
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>> {
-        let mut state = self.0.lock().unwrap();
+        let mut state = self.state.lock().unwrap();
         let mut roots = Vec::new();
         for entry in entries {
             for (key, record) in entry.mutations.iter().cloned() {
@@ -58,19 +82,19 @@ impl Engine for Memory {
     }
 
     fn applied(&self) -> Applied {
-        self.0.lock().unwrap().applied.clone()
+        self.state.lock().unwrap().applied.clone()
     }
 
     fn root(&self) -> Sum {
-        self.0.lock().unwrap().root()
+        self.state.lock().unwrap().root()
     }
 
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
-        Ok(Arc::new(self.0.lock().unwrap().clone()))
+        Ok(Arc::new(self.state.lock().unwrap().clone()))
     }
 
     fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>> {
-        let state = self.0.lock().unwrap();
+        let state = self.state.lock().unwrap();
         let mut expired: Vec<_> =
             state.records.iter().filter(|(_, record)| !record.is_live(now_ms)).collect();
         expired.sort_by_key(|(key, record)| (record.expires_at_ms, (*key).clone()));
@@ -79,7 +103,7 @@ impl Engine for Memory {
 
     fn expiry_entries(&self, after: &[u8], limit: usize) -> Result<Vec<Bytes>> {
         let mut entries = Vec::new();
-        for (key, record) in &self.0.lock().unwrap().records {
+        for (key, record) in &self.state.lock().unwrap().records {
             if let Some(at_ms) = record.expires_at_ms {
                 entries.push(Bytes::from([&at_ms.to_be_bytes()[..], &key[..]].concat()));
             }
@@ -115,12 +139,12 @@ impl Engine for Memory {
     }
 
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<()> {
-        self.0.lock().unwrap().records.extend(records);
+        self.state.lock().unwrap().records.extend(records);
         Ok(())
     }
 
     fn loaded(&self, applied: Applied) -> Result<()> {
-        self.0.lock().unwrap().applied = applied;
+        self.state.lock().unwrap().applied = applied;
         Ok(())
     }
 }

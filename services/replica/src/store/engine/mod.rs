@@ -17,13 +17,12 @@ pub(crate) mod memory;
 mod model;
 pub(crate) mod unused;
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use foldhash::{HashMap, HashMapExt as _};
 use redis::elements::CollectionId;
 use replication::command::{Command, Mutation, Record, UnknownCommand};
 use replication::digest::{Digest, Sum, of_record};
@@ -96,6 +95,9 @@ pub(crate) enum EngineError {
     DamagedFile(std::path::PathBuf),
     #[error("the storage engine is reopening after the disk was full; retry shortly")]
     Reopening,
+    /// Only a read that must not wait for the disk fails in this way.
+    #[error("the record is not in memory")]
+    NotInMemory,
     #[error("reading the stored state caused a panic; the data may be corrupt")]
     Panicked,
     #[error("cannot replay the log into the storage engine: {0}")]
@@ -138,7 +140,11 @@ impl EngineError {
                     | Error::InvalidTag(_)
                     | Error::Unrecoverable
             ),
-            Self::Reopening | Self::Panicked | Self::Replay(_) | Self::Io { .. } => false,
+            Self::Reopening
+            | Self::NotInMemory
+            | Self::Panicked
+            | Self::Replay(_)
+            | Self::Io { .. } => false,
         }
     }
 
@@ -173,6 +179,9 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns a record, even if it has expired.
     fn get(&self, key: &[u8]) -> Result<Option<Record>>;
 
+    /// Like [`Self::get`], but fails with [`EngineError::NotInMemory`] instead of waiting for the disk.
+    fn get_in_memory(&self, key: &[u8]) -> Result<Option<Record>>;
+
     /// Applies consecutive entries in one batch. Returns the digest after each.
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>>;
 
@@ -183,6 +192,12 @@ pub(crate) trait Engine: Send + Sync + 'static {
 
     /// Pins the current state.
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>>;
+
+    /// Like [`Self::snapshot`], but a read that would start by waiting for the disk fails with
+    /// [`EngineError::NotInMemory`].
+    fn snapshot_in_memory(&self) -> Result<Arc<dyn Snapshot>> {
+        self.snapshot()
+    }
 
     /// Reports whether fsyncs are slow. Reads then avoid blocking the async runtime, at a higher cost.
     fn set_disk_slow(&self, _is_slow: bool) {}
@@ -290,7 +305,8 @@ pub(crate) trait Snapshot: Send + Sync {
 
 /// The net changes of consecutive entries, relative to the state before them.
 pub(crate) struct Batch<'a> {
-    pub(crate) changes: BTreeMap<&'a Bytes, NetChange<'a>>,
+    /// In the order of the first change of each key.
+    pub(crate) changes: Vec<(&'a Bytes, NetChange<'a>)>,
     /// The digest after each entry.
     pub(crate) roots: Vec<Sum>,
 }
@@ -324,30 +340,39 @@ impl Footprint {
 }
 
 impl<'a> Batch<'a> {
-    /// Updates `digest` with `entries` and collects the net changes.
+    /// Updates `digest` with `entries` and collects the net changes. `get_all` returns the previous
+    /// footprint of each key.
     pub(crate) fn new(
         entries: &'a [Arc<DecodedEntry>],
         digest: &mut Digest,
-        get: impl Fn(&[u8]) -> Result<Option<Footprint>>,
+        get_all: impl FnOnce(&[&Bytes]) -> Result<Vec<Option<Footprint>>>,
     ) -> Result<Self> {
-        let mut changes = BTreeMap::new();
+        let count: usize = entries.iter().map(|entry| entry.mutations.len()).sum();
+        let mut keys: Vec<&'a Bytes> = Vec::with_capacity(count);
+        let mut offset_of: HashMap<&Bytes, usize> = HashMap::with_capacity(count);
+        let mut offsets = Vec::with_capacity(count);
+        for (key, _) in entries.iter().flat_map(|entry| &entry.mutations) {
+            let offset = *offset_of.entry(key).or_insert(keys.len());
+            if offset == keys.len() {
+                keys.push(key);
+            }
+            offsets.push(offset);
+        }
+        let previous = get_all(&keys)?;
+        let mut changes: Vec<(&'a Bytes, NetChange<'a>)> = Vec::with_capacity(keys.len());
         let mut roots = Vec::with_capacity(entries.len());
         let sum = |footprint: Option<Footprint>| {
             footprint.map_or_else(Sum::default, |footprint| footprint.sum)
         };
+        let mut offsets = offsets.into_iter();
         for decoded in entries {
-            for (key, record) in &decoded.mutations {
+            for ((key, record), offset) in decoded.mutations.iter().zip(&mut offsets) {
                 let new = record.as_ref().map(|record| (record, Footprint::of(key, record)));
-                let before = match changes.entry(key) {
-                    Entry::Occupied(mut entry) => {
-                        let net: &mut NetChange<'_> = entry.get_mut();
-                        std::mem::replace(&mut net.new, new).map(|(_, footprint)| footprint)
-                    }
-                    Entry::Vacant(entry) => {
-                        let old = get(key)?;
-                        entry.insert(NetChange { old, new });
-                        old
-                    }
+                let before = if let Some((_, net)) = changes.get_mut(offset) {
+                    std::mem::replace(&mut net.new, new).map(|(_, footprint)| footprint)
+                } else {
+                    changes.push((key, NetChange { old: previous[offset], new }));
+                    previous[offset]
                 };
                 digest.change(sum(before), sum(new.map(|(_, footprint)| footprint)));
             }

@@ -78,7 +78,7 @@ impl Garbage {
     pub(super) fn record(&self, batch: &Batch<'_>) {
         let mut replaced = 0_u64;
         let mut written = 0_u64;
-        for change in batch.changes.values() {
+        for (_, change) in &batch.changes {
             replaced += change.old.map_or(0, |old| old.bytes);
             written += change.new.map_or(0, |(_, new)| new.bytes);
         }

@@ -33,14 +33,15 @@ struct Entry {
 #[derive(Clone)]
 struct MemorySize;
 
-impl Weighter<Box<[u8]>, Entry> for MemorySize {
-    fn weight(&self, key: &Box<[u8]>, entry: &Entry) -> u64 {
-        OVERHEAD_BYTES + key.len() as u64 + entry.slot.bytes()
+impl Weighter<u64, Entry> for MemorySize {
+    fn weight(&self, _: &u64, entry: &Entry) -> u64 {
+        OVERHEAD_BYTES + entry.slot.bytes()
     }
 }
 
 pub(super) struct HashIndex {
-    entries: Cache<Box<[u8]>, Entry, MemorySize, RandomState>,
+    /// By the hash of the key, which saves a copy of it. Keys with the same hash displace each other.
+    entries: Cache<u64, Entry, MemorySize, RandomState>,
     /// The last batch that has written a key of each stripe.
     stripes: Vec<Mutex<u64>>,
     hasher: RandomState,
@@ -73,26 +74,28 @@ impl HashIndex {
 
     /// Returns the slot that `key` had after `batch`, which must be published.
     pub(super) fn get(&self, key: &[u8], batch: u64) -> Option<Arc<Slot>> {
-        let entry = self.entries.get(key)?;
-        (entry.since <= batch).then_some(entry.slot)
+        let entry = self.entries.get(&self.hash(key))?;
+        (entry.since <= batch && *entry.slot.key == *key).then_some(entry.slot)
     }
 
     /// Adds a slot that was read from the state after `batch`, unless it may be outdated.
     pub(super) fn fill(&self, slot: &Arc<Slot>, batch: u64) {
-        let written = self.stripe(&slot.key);
+        let hash = self.hash(&slot.key);
+        let written = self.stripe(hash);
         if *written <= batch && slot.bytes() <= MAX_SLOT_BYTES {
-            self.insert(slot, *written);
+            self.insert(hash, slot, *written);
         }
     }
 
     /// Records a change of `batch`, before that batch is published.
     pub(super) fn write(&self, slot: &Arc<Slot>, batch: u64) {
-        let mut written = self.stripe(&slot.key);
+        let hash = self.hash(&slot.key);
+        let mut written = self.stripe(hash);
         *written = batch;
         if slot.footprint.is_some() && slot.bytes() <= MAX_SLOT_BYTES {
-            self.insert(slot, batch);
+            self.insert(hash, slot, batch);
         } else {
-            self.entries.remove(&slot.key[..]);
+            self.entries.remove(&hash);
         }
     }
 
@@ -104,12 +107,16 @@ impl HashIndex {
         self.entries.clear();
     }
 
-    fn insert(&self, slot: &Arc<Slot>, since: u64) {
-        self.entries.insert(slot.key.clone(), Entry { slot: Arc::clone(slot), since });
+    fn insert(&self, hash: u64, slot: &Arc<Slot>, since: u64) {
+        self.entries.insert(hash, Entry { slot: Arc::clone(slot), since });
     }
 
-    fn stripe(&self, key: &[u8]) -> MutexGuard<'_, u64> {
-        self.stripes[self.hasher.hash_one(key) as usize % STRIPES].lock()
+    fn hash(&self, key: &[u8]) -> u64 {
+        self.hasher.hash_one(key)
+    }
+
+    fn stripe(&self, hash: u64) -> MutexGuard<'_, u64> {
+        self.stripes[hash as usize % STRIPES].lock()
     }
 }
 

@@ -20,7 +20,9 @@ mod garbage;
 mod hash_index;
 mod integrity;
 mod metadata;
+mod page_cache;
 mod partial;
+mod pinned_table;
 mod reclaim;
 mod scan_time;
 mod slot;
@@ -252,7 +254,22 @@ impl Store {
     }
 
     fn snapshot_of(&self, opened: Arc<OpenDatabase>) -> StoreSnapshot {
-        StoreSnapshot { version: opened.table.current(), opened, slow_disk: self.slow_disk.clone() }
+        StoreSnapshot {
+            version: opened.table.current(),
+            opened,
+            slow_disk: self.slow_disk.clone(),
+            may_wait: true,
+        }
+    }
+
+    fn read(&self, key: &[u8], may_wait: bool) -> Result<Option<Record>> {
+        let hit = self.state.read().readable()?.table.get(key);
+        match hit {
+            Some(slot) => Ok(slot.record.clone()),
+            None => {
+                StoreSnapshot { may_wait, ..self.snapshot_of(self.reader()?) }.read_through(key)
+            }
+        }
     }
 }
 
@@ -272,11 +289,11 @@ impl Drop for Store {
 
 impl Engine for Store {
     fn get(&self, key: &[u8]) -> Result<Option<Record>> {
-        let hit = self.state.read().readable()?.table.get(key);
-        match hit {
-            Some(slot) => Ok(slot.record.clone()),
-            None => self.snapshot_of(self.reader()?).read_through(key),
-        }
+        self.read(key, true)
+    }
+
+    fn get_in_memory(&self, key: &[u8]) -> Result<Option<Record>> {
+        self.read(key, false)
     }
 
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>> {
@@ -294,7 +311,7 @@ impl Engine for Store {
         self.unused.record(&batch);
         *self.metadata() = next;
         self.garbage.record(&batch);
-        if batch.changes.values().any(|net| net.old.is_some()) {
+        if batch.changes.iter().any(|(_, net)| net.old.is_some()) {
             self.compact_at_free_bytes.store(0, Ordering::Relaxed);
         }
         Ok(batch.roots)
@@ -311,6 +328,10 @@ impl Engine for Store {
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
         let (snapshot, _) = self.pin()?;
         Ok(Arc::new(snapshot))
+    }
+
+    fn snapshot_in_memory(&self) -> Result<Arc<dyn Snapshot>> {
+        Ok(Arc::new(StoreSnapshot { may_wait: false, ..self.snapshot_of(self.reader()?) }))
     }
 
     fn set_disk_slow(&self, is_slow: bool) {

@@ -1,19 +1,19 @@
 //! Keeps the async runtime running while a read waits for the engine.
 //!
-//! Most reads take microseconds, so they run on the runtime's workers. But fjall blocks scans
-//! during the five fsyncs that end a checkpoint or a compaction. On a slow disk that takes seconds, in
-//! which a blocked worker would send no heartbeats and no lease renewals, and the replicas would
-//! replace a working primary.
+//! Most reads take microseconds, so they run on the runtime's workers. But a worker that waits for the
+//! disk sends no heartbeats and no lease renewals, and the replicas could replace a working primary.
+//! A miss therefore first hands its worker's other tasks to another thread.
 //!
-//! While the disk is slow, a read therefore first hands its worker's other tasks to another thread.
-//! On a fast disk, waking that thread would cost more than the read. The reads that follow a
-//! slow one also hand over, because the data may have outgrown the page cache.
+//! Some reads cannot tell in advance whether they will wait, and waking that thread would usually cost
+//! more than the read. They hand over while fsyncs are slow, and after a slow read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+use super::page_cache::{ReadAt, read_if_cached, read_unless_uncached};
 
 /// A read of this duration has probably waited for the disk.
 const SLOW_READ: Duration = Duration::from_millis(1);
@@ -38,18 +38,36 @@ impl SlowDisk {
         self.0.has_slow_fsyncs.load(Relaxed)
     }
 
-    /// Runs `read`, which may wait for the fsyncs of another thread.
-    pub(super) fn read<T>(&self, read: impl FnOnce() -> T) -> T {
-        if !can_hand_over_tasks() {
-            return read();
+    fn expects_waits(&self) -> bool {
+        self.is_set() || self.0.handovers_left.load(Relaxed) > 0
+    }
+
+    /// Runs `read` with a way to read files that fails instead of waiting for the disk.
+    pub(super) fn read_from_memory<T>(&self, read: impl FnOnce(ReadAt) -> T) -> T {
+        if self.expects_waits() {
+            return read(read_if_cached);
         }
-        let handovers = self.0.handovers_left.load(Relaxed);
-        let (result, duration) = if self.is_set() || handovers > 0 {
-            tokio::task::block_in_place(|| timed(read))
+        self.observe(|| read(read_unless_uncached))
+    }
+
+    /// Runs `read`, which may wait for the disk or for the fsyncs of another thread.
+    pub(super) fn read<T>(&self, read: impl FnOnce() -> T) -> T {
+        if self.expects_waits() { self.wait(read) } else { self.observe(read) }
+    }
+
+    /// Runs `read`, which is expected to wait.
+    pub(super) fn wait<T>(&self, read: impl FnOnce() -> T) -> T {
+        if can_hand_over_tasks() {
+            tokio::task::block_in_place(|| self.observe(read))
         } else {
-            timed(read)
-        };
-        if duration >= SLOW_READ {
+            read()
+        }
+    }
+
+    fn observe<T>(&self, read: impl FnOnce() -> T) -> T {
+        let (result, duration) = timed(read);
+        let handovers = self.0.handovers_left.load(Relaxed);
+        if duration >= SLOW_READ && can_hand_over_tasks() {
             self.0.handovers_left.store(HANDOVERS_AFTER_SLOW_READ, Relaxed);
         } else if handovers > 0 {
             self.0.handovers_left.store(handovers - 1, Relaxed);
@@ -88,7 +106,7 @@ mod tests {
     type Read = fn(&Store, &dyn Snapshot);
 
     #[test]
-    fn point_reads_and_snapshots_do_not_wait_for_checkpoint() {
+    fn reads_and_snapshots_do_not_wait_for_checkpoint() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), "g").unwrap();
         let opened = store.writer().unwrap();
@@ -96,7 +114,18 @@ mod tests {
         let _manifest = opened.keyspace.tree.get_version_history_lock();
         assert_eq!(store.get(b"k").unwrap(), None);
         assert_eq!(store.snapshot().unwrap().get(&Bytes::from("k2")).unwrap(), None);
+        assert_eq!(store.snapshot().unwrap().records(Bound::Unbounded).count(), 0);
         assert_eq!(store.table_bytes(), 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn first_miss_does_not_block_other_tasks() {
+        let reading = runtime::spawn("read", async {
+            let (release, released) = sync_channel(1);
+            let _other = runtime::spawn("release", async move { release.send(()) });
+            SlowDisk::default().wait(|| released.recv_timeout(testkit::TIMEOUT))
+        });
+        reading.await.unwrap().unwrap();
     }
 
     #[test]
@@ -110,6 +139,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::open(dir.path(), "g").unwrap());
         store.set_disk_slow(true);
+        // Scans need the lock only while the journal has batches.
+        store.load(Vec::new()).unwrap();
+        store.persist_to_journal().unwrap();
         let opened = store.writer().unwrap();
         for (name, read) in reads {
             let runtime =

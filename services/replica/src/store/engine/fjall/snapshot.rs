@@ -11,10 +11,11 @@ use replication::digest::Sum;
 
 use super::OpenDatabase;
 use super::gaps::Gap;
+use super::page_cache::read_waiting;
 use super::slot::{self, Slot};
 use super::slow_disk::{SlowDisk, timed};
 use super::table::Version;
-use crate::store::engine::{Applied, Records, Result, Snapshot};
+use crate::store::engine::{Applied, EngineError, Records, Result, Snapshot};
 
 /// A scan that takes this long to find its first record reports a gap. fjall does not count the
 /// tombstones that it skips. Unit tests report every gap.
@@ -24,6 +25,8 @@ pub(super) struct StoreSnapshot {
     pub(super) version: Arc<Version>,
     pub(super) opened: Arc<OpenDatabase>,
     pub(super) slow_disk: SlowDisk,
+    /// If false, a miss fails with [`EngineError::NotInMemory`].
+    pub(super) may_wait: bool,
 }
 
 impl OpenDatabase {
@@ -49,10 +52,23 @@ impl StoreSnapshot {
         let slot = if let Some(slot) = self.version.dirty.get(key) {
             Arc::clone(slot)
         } else {
-            Slot::stored(key, self.slow_disk.read(|| self.opened.read_stored(&self.version, key))?)
+            Slot::stored(key, self.read_stored(key)?)
         };
         self.opened.table.index.fill(&slot, self.version.batch);
         Ok(slot.record.clone())
+    }
+
+    fn read_stored(&self, key: &[u8]) -> Result<Option<Record>> {
+        let stored = &self.version.stored;
+        let read_from_disk = || self.opened.read_stored(&self.version, key);
+        if !stored.is_flushed {
+            return self.slow_disk.read(read_from_disk);
+        }
+        match self.slow_disk.read_from_memory(|read| stored.try_get(key, read)) {
+            Ok(value) => value.map(|value| slot::decode(key, &value)).transpose(),
+            Err(_) if self.may_wait => self.slow_disk.wait(read_from_disk),
+            Err(_) => Err(EngineError::NotInMemory),
+        }
     }
 
     /// Returns the records from `start` up to, but excluding, `end`. An entry of the expiry index
@@ -61,6 +77,14 @@ impl StoreSnapshot {
         let start = self.version.gaps.skip(start);
         if start >= end {
             return Box::new(std::iter::empty());
+        }
+        let stored = &self.version.stored;
+        if !self.slow_disk.read_from_memory(|read| stored.load_start(&start, &end, read)) {
+            if !self.may_wait {
+                return Box::new(std::iter::once(Err(EngineError::NotInMemory)));
+            }
+            // The scan reports an unreadable block.
+            self.slow_disk.wait(|| stored.load_start(&start, &end, read_waiting));
         }
         self.slow_disk.read(|| -> Records<'_> {
             let mut records = self.opened.scan_time.measure(self.merge(start.clone(), end.clone()));
@@ -82,7 +106,7 @@ impl StoreSnapshot {
     fn merge(&self, start: Bytes, end: Bytes) -> Records<'_> {
         let dirty = self.version.dirty.iter_from(&start);
         let stored = self.version.stored.range(&self.opened.keyspace, start..end.clone());
-        let mut stored = stored.map(|guard| guard.into_inner()).fuse().peekable();
+        let mut stored = stored.fuse().peekable();
         let mut dirty = dirty.take_while(move |slot| slot.key[..] < end[..]).peekable();
         Box::new(std::iter::from_fn(move || {
             loop {

@@ -1,22 +1,31 @@
 //! A pinned state of fjall's files.
 //!
 //! fjall's own reads take a lock that it holds during the five fsyncs of each checkpoint and
-//! compaction. A point read avoids it by searching a pinned list of tables, newest first.
+//! compaction. These reads avoid it by searching a pinned list of tables.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fjall::{AbstractTree as _, Database, Keyspace, Readable as _, SeqNo, UserValue};
+use fjall::{
+    AbstractTree as _, Database, Keyspace, KvPair, Readable as _, SeqNo, UserKey, UserValue,
+};
+use lsm_tree::merge::Merger;
+use lsm_tree::mvcc_stream::MvccStream;
+use lsm_tree::{BoxedIterator, InternalValue};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A search of the pinned tables. fjall does not export the type of their list.
-type TableSearch = Box<dyn Fn(&[u8]) -> fjall::Result<Option<UserValue>> + Send + Sync>;
+use super::page_cache::{ReadAt, read_waiting};
+use super::pinned_table::{Miss, PinnedTable};
+
+type Pairs<'a> = Box<dyn Iterator<Item = fjall::Result<KvPair>> + Send + 'a>;
 
 pub(super) struct StoredState {
     snapshot: fjall::Snapshot,
-    /// `None` while a memtable holds batches of the journal.
-    search: Option<TableSearch>,
+    /// Newest first. The tables of a run are disjoint and in key order.
+    runs: Vec<Vec<PinnedTable>>,
+    /// False while a memtable holds batches of the journal, which only `snapshot` can read.
+    pub(super) is_flushed: bool,
     /// The size of the tables and the memtable.
     pub(super) bytes: u64,
 }
@@ -26,34 +35,158 @@ impl StoredState {
     pub(super) fn pin(database: &Database, keyspace: &Keyspace) -> Arc<Self> {
         let snapshot = database.snapshot();
         let is_flushed = keyspace.tree.get_highest_memtable_seqno().is_none();
-        let search = is_flushed.then(|| table_search(keyspace));
-        let bytes = keyspace.disk_space() + keyspace.tree.active_memtable().size();
-        Arc::new(Self { snapshot, search, bytes })
-    }
-
-    pub(super) fn get(&self, keyspace: &Keyspace, key: &[u8]) -> fjall::Result<Option<UserValue>> {
-        match &self.search {
-            Some(search) => search(key),
-            None => self.snapshot.get(keyspace, key),
+        let mut runs: Vec<Vec<PinnedTable>> = Vec::new();
+        if is_flushed {
+            let version = keyspace.tree.current_version();
+            for run in version.iter_levels().flat_map(|level| level.iter()) {
+                runs.push(run.iter().map(|table| PinnedTable::new(keyspace, table)).collect());
+            }
         }
+        let bytes = keyspace.disk_space() + keyspace.tree.active_memtable().size();
+        Arc::new(Self { snapshot, runs, is_flushed, bytes })
     }
 
-    pub(super) fn range(&self, keyspace: &Keyspace, range: Range<Bytes>) -> fjall::Iter {
-        self.snapshot.range::<Bytes, _>(keyspace, range)
+    /// May wait for the disk.
+    pub(super) fn get(&self, keyspace: &Keyspace, key: &[u8]) -> fjall::Result<Option<UserValue>> {
+        if !self.is_flushed {
+            return self.snapshot.get(keyspace, key);
+        }
+        let found = self.search(key, |pinned, hash| {
+            pinned.get(key, hash, read_waiting).or_else(|_| pinned.table.get(key, SeqNo::MAX, hash))
+        });
+        found.map_err(fjall::Error::from)
     }
-}
 
-fn table_search(keyspace: &Keyspace) -> TableSearch {
-    let version = keyspace.tree.current_version();
-    Box::new(move |key: &[u8]| -> fjall::Result<Option<UserValue>> {
+    pub(super) fn try_get(&self, key: &[u8], read: ReadAt) -> Result<Option<UserValue>, Miss> {
+        if !self.is_flushed {
+            return Err(Miss);
+        }
+        self.search(key, |pinned, hash| pinned.get(key, hash, read))
+    }
+
+    fn search<E>(
+        &self,
+        key: &[u8],
+        get: impl Fn(&PinnedTable, u64) -> Result<Option<InternalValue>, E>,
+    ) -> Result<Option<UserValue>, E> {
         // The hash function of the stored Bloom filters.
         let hash = xxh3_64(key);
-        let runs = version.iter_levels().flat_map(|level| level.iter());
-        for table in runs.filter_map(|run| run.get_for_key(key)) {
-            if let Some(item) = table.get(key, SeqNo::MAX, hash)? {
+        for run in &self.runs {
+            if let Some(pinned) = tables_from(run, key).first()
+                && pinned.first_key() <= key
+                && let Some(item) = get(pinned, hash)?
+            {
                 return Ok((!item.is_tombstone()).then_some(item.value));
             }
         }
         Ok(None)
-    })
+    }
+
+    /// Loads the first block of a range in each run, and returns whether that succeeded.
+    pub(super) fn load_start(&self, start: &[u8], end: &[u8], read: ReadAt) -> bool {
+        let mut firsts = self.runs.iter().filter_map(|run| tables_within(run, start, end).first());
+        firsts.all(|pinned| pinned.data_block(start, read).is_ok())
+    }
+
+    pub(super) fn range(&self, keyspace: &Keyspace, range: Range<Bytes>) -> Pairs<'_> {
+        if !self.is_flushed {
+            let guards = self.snapshot.range::<Bytes, _>(keyspace, range);
+            return Box::new(guards.map(|guard| guard.into_inner()));
+        }
+        let keys = UserKey::from(&range.start[..])..UserKey::from(&range.end[..]);
+        let mut scans: Vec<BoxedIterator<'_>> = Vec::new();
+        for run in &self.runs {
+            let tables = tables_within(run, &range.start, &range.end);
+            if !tables.is_empty() {
+                let keys = keys.clone();
+                let items = tables.iter().flat_map(move |pinned| pinned.table.range(keys.clone()));
+                scans.push(Box::new(items));
+            }
+        }
+        Box::new(MvccStream::new(Merger::new(scans)).filter_map(live_pair))
+    }
+}
+
+fn live_pair(item: lsm_tree::Result<InternalValue>) -> Option<fjall::Result<KvPair>> {
+    match item {
+        Ok(item) if item.is_tombstone() => None,
+        Ok(item) => Some(Ok((item.key.user_key, item.value))),
+        Err(error) => Some(Err(error.into())),
+    }
+}
+
+fn tables_from<'a>(run: &'a [PinnedTable], start: &[u8]) -> &'a [PinnedTable] {
+    &run[run.partition_point(|pinned| pinned.last_key() < start)..]
+}
+
+fn tables_within<'a>(run: &'a [PinnedTable], start: &[u8], end: &[u8]) -> &'a [PinnedTable] {
+    let tables = tables_from(run, start);
+    &tables[..tables.partition_point(|pinned| pinned.first_key() < end)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Store;
+    use super::*;
+
+    const UNCACHED: ReadAt = |_, _, _| false;
+
+    fn key(number: u32) -> Bytes {
+        format!("k{number:040}").into()
+    }
+
+    /// Writes every `step`th key as one run. An empty value deletes them.
+    fn ingest(keyspace: &Keyspace, step: usize, value: &[u8]) {
+        let mut run = keyspace.start_ingestion().unwrap();
+        for key in (0..12_000).step_by(step).map(key) {
+            if value.is_empty() {
+                run.write_tombstone(&key[..]).unwrap();
+            } else {
+                run.write(&key[..], value).unwrap();
+            }
+        }
+        run.finish().unwrap();
+    }
+
+    #[test]
+    fn reads_of_pinned_tables_match_those_of_fjall() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        let opened = store.writer().unwrap();
+        let keyspace = &opened.keyspace;
+        ingest(keyspace, 2, &[1; 100]);
+        ingest(keyspace, 3, &[2; 100]);
+        keyspace.major_compact().unwrap();
+        ingest(keyspace, 5, &[]);
+        ingest(keyspace, 7, &[3; 100]);
+        let stored = opened.pin_stored();
+        for key in (0..12_010).map(key) {
+            assert_eq!(
+                stored.try_get(&key, read_waiting).unwrap(),
+                keyspace.get(&key[..]).unwrap()
+            );
+        }
+        let range = key(7)..key(11_004);
+        let expected = stored.snapshot.range::<Bytes, _>(keyspace, range.clone());
+        let expected = expected.map(|guard| guard.into_inner().unwrap());
+        assert!(stored.range(keyspace, range).map(Result::unwrap).eq(expected));
+    }
+
+    #[test]
+    fn only_blocks_outside_memory_are_misses() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        let opened = store.writer().unwrap();
+        ingest(&opened.keyspace, 2, &[1; 100]);
+        let stored = opened.pin_stored();
+        assert!(stored.try_get(&key(0), UNCACHED).is_err());
+        assert!(!stored.load_start(&key(0), &key(9), UNCACHED));
+        stored.get(&opened.keyspace, &key(0)).unwrap();
+        assert!(stored.try_get(&key(0), UNCACHED).unwrap().is_some());
+        assert!(stored.load_start(&key(0), &key(9), UNCACHED));
+        assert!(stored.try_get(&key(1000), UNCACHED).is_err());
+        // The filter answers for absent keys, except for its false positives.
+        let absent = (1001..1200).step_by(2).map(key);
+        assert!(absent.filter(|key| stored.try_get(key, UNCACHED).is_err()).count() < 10);
+    }
 }

@@ -4,21 +4,19 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
-use foldhash::{HashMap, HashMapExt as _};
+use bytes::Bytes;
 use mutex::MutexGuard;
 use replication::command::Record;
 use replication::digest::Digest;
 
 use super::dirty::Update;
 use super::metadata::Metadata;
-use super::slot::{OVERHEAD_BYTES, Slot};
+use super::page_cache::read_if_cached;
+use super::slot::{OVERHEAD_BYTES, Slot, decode};
 use super::table::Writer;
 use super::{OpenDatabase, Store, expiry_key};
 use crate::store::engine::{Batch, DecodedEntry, Footprint, NetChange, Result};
 
-/// A batch with this many changes reads its records in parallel. Batches grow to this size when the
-/// engine falls behind, which it does if each read waits for the disk.
-const PARALLEL_MIN_KEYS: usize = 1024;
 /// Maximum number of concurrent reads.
 const READERS: usize = 8;
 /// Minimum number of reads for which a thread is started.
@@ -42,25 +40,35 @@ impl OpenDatabase {
         entries: &'a [Arc<DecodedEntry>],
         digest: &mut Digest,
     ) -> Result<Batch<'a>> {
+        Batch::new(entries, digest, |keys| self.footprints(keys))
+    }
+
+    /// Returns the current footprint of each key. The reads that wait for the disk run in parallel.
+    fn footprints(&self, keys: &[&Bytes]) -> Result<Vec<Option<Footprint>>> {
         let version = self.table.current();
-        let read = |key: &[u8]| -> Result<Option<Footprint>> {
-            Ok(match version.dirty.get(key) {
-                Some(slot) => slot.footprint,
-                None => self.read_stored(&version, key)?.map(|record| Footprint::of(key, &record)),
-            })
-        };
-        let keys = entries.iter().flat_map(|entry| &entry.mutations).map(|(key, _)| &**key);
-        let mut prefetched: HashMap<&[u8], Option<Footprint>> = HashMap::new();
-        if keys.clone().nth(PARALLEL_MIN_KEYS - 1).is_some() {
-            let mut missing: Vec<_> = keys.filter(|key| self.table.get(key).is_none()).collect();
-            missing.sort_unstable();
-            missing.dedup();
-            prefetched.extend(missing.iter().copied().zip(read_in_parallel(&missing, &read)?));
+        let mut footprints = Vec::with_capacity(keys.len());
+        let mut misses: Vec<usize> = Vec::new();
+        for (offset, key) in keys.iter().enumerate() {
+            let slot = self.table.get(key);
+            if let Some(slot) = slot.as_ref().or_else(|| version.dirty.get(key)) {
+                footprints.push(slot.footprint);
+            } else if let Ok(value) = version.stored.try_get(key, read_if_cached) {
+                let record = value.map(|value| decode(key, &value)).transpose()?;
+                footprints.push(record.map(|record| Footprint::of(key, &record)));
+            } else {
+                footprints.push(None);
+                misses.push(offset);
+            }
         }
-        Batch::new(entries, digest, |key| match prefetched.get(key) {
-            Some(footprint) => Ok(*footprint),
-            None => self.table.get(key).map_or_else(|| read(key), |slot| Ok(slot.footprint)),
-        })
+        let read = |key: &[u8]| -> Result<Option<Footprint>> {
+            Ok(self.read_stored(&version, key)?.map(|record| Footprint::of(key, &record)))
+        };
+        misses.sort_unstable_by_key(|offset| keys[*offset]);
+        let missing: Vec<&[u8]> = misses.iter().map(|offset| &keys[*offset][..]).collect();
+        for (offset, footprint) in misses.into_iter().zip(read_in_parallel(&missing, &read)?) {
+            footprints[offset] = footprint;
+        }
+        Ok(footprints)
     }
 }
 
@@ -126,6 +134,9 @@ fn read_in_parallel<T: Send>(
     read: &(impl Fn(&[u8]) -> Result<T> + Sync),
 ) -> Result<Vec<T>> {
     let read_all = |keys: &[&[u8]]| keys.iter().map(|key| read(key)).collect::<Result<Vec<T>>>();
+    if keys.len() < 2 * READS_PER_THREAD {
+        return read_all(keys);
+    }
     thread::scope(|scope| {
         let start = |keys| {
             let builder = thread::Builder::new().name("apply-read".into());
