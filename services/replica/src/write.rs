@@ -94,7 +94,8 @@ pub(crate) trait Procedure: fmt::Debug + Send + Sync {
         Placement::OwnEntry
     }
 
-    /// Computes the effects. It blocks the driver, and they must fit in one log entry.
+    /// Computes the effects. It blocks the driver, and they must fit in one log entry. It must fail if a
+    /// read fails. After a miss, the driver runs it again.
     fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError>;
 }
 

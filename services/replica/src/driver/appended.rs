@@ -78,15 +78,16 @@ impl<'a> Appended<'a> {
 
 impl State for Appended<'_> {
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
-        self.driver.current(key, self.now_ms)
+        Ok(self.driver.try_stored_record(key)?.filter(|record| record.is_live(self.now_ms)))
     }
 
     fn has_expired(&mut self, key: &Bytes) -> Result<bool, EngineError> {
-        Ok(self.driver.stored_record(key)?.is_some_and(|record| !record.is_live(self.now_ms)))
+        Ok(self.driver.try_stored_record(key)?.is_some_and(|record| !record.is_live(self.now_ms)))
     }
 
     fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
-        Ok(self.view(&range.prefix).list(range, self.now_ms)?.0)
+        let view = self.view(&range.prefix);
+        self.driver.misses.list(&view, range, self.now_ms)
     }
 
     fn position(&self) -> Position {
@@ -94,7 +95,12 @@ impl State for Appended<'_> {
     }
 
     fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64> {
-        self.driver.put_counters.counter(key)
+        let counter = self.driver.put_counters.counter(key);
+        // A client watches the key. A retry of its transaction would see the increment of this attempt.
+        if Arc::strong_count(&counter) > 2 {
+            self.driver.misses.forbid_retry();
+        }
+        counter
     }
 
     fn is_awaited(&self, key: &Bytes) -> bool {
@@ -102,6 +108,7 @@ impl State for Appended<'_> {
     }
 
     fn append_step(&mut self, effects: Effects) -> Result<bool, WriteError> {
+        self.driver.misses.forbid_retry();
         let has_changes = !effects.changes.is_empty();
         self.driver.append_effects(effects, Placement::SharedEntry)?;
         self.has_steps |= has_changes;
@@ -120,13 +127,23 @@ impl Driver {
         key: &[u8],
         now_ms: u64,
     ) -> Result<Option<Record>, EngineError> {
-        let record = if let Some(record) = self.turn.entry.get(key, self.newest_position()) {
+        Ok(self.newest_record(key, true)?.filter(|record| record.is_live(now_ms)))
+    }
+
+    /// Returns the record of `key`, even if it has expired. A miss fails unless `may_wait` is set.
+    pub(super) fn newest_record(
+        &self,
+        key: &[u8],
+        may_wait: bool,
+    ) -> Result<Option<Record>, EngineError> {
+        Ok(if let Some(record) = self.turn.entry.get(key, self.newest_position()) {
             record
         } else if let Some((_, record)) = self.tail.newest(key) {
             record.cloned()
-        } else {
+        } else if may_wait {
             self.engine.get(key)?
-        };
-        Ok(record.filter(|record| record.is_live(now_ms)))
+        } else {
+            self.engine.get_in_memory(key)?
+        })
     }
 }

@@ -93,6 +93,7 @@ fn is_abandoned(proposal: &Proposal) -> bool {
         Proposal::Write(_, responder) | Proposal::Slots(_, responder) => {
             responder.reply.is_closed()
         }
+        Proposal::Retry(proposal, _) => is_abandoned(proposal),
         Proposal::Blocking(write) => write.is_cancelled(),
         _ => false,
     }

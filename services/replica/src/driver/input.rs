@@ -1,6 +1,7 @@
 //! Messages to the driver, and its replies.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use replication::ack::Confirmed;
@@ -65,6 +66,16 @@ pub(crate) enum Proposal {
     Evict(EvictionRequest),
     /// Acknowledged at the `quorum` level.
     Slots(Box<SlotCommand>, WriteResponder),
+    /// A write that was set aside until its records were in memory.
+    Retry(Box<Self>, Retries),
+}
+
+/// How often a write has been set aside.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Retries {
+    pub(super) count: u32,
+    /// The time after which it is not set aside again.
+    pub(super) deadline: Option<Instant>,
 }
 
 /// The primary's state, for the task that handshakes with a replica.

@@ -17,6 +17,7 @@ mod full_disk;
 mod input;
 mod maintenance;
 mod messages;
+mod misses;
 mod open;
 mod pause;
 mod primary;
@@ -131,6 +132,7 @@ pub(crate) struct Driver {
     /// Received from `writes`, and not evaluated yet.
     proposals: VecDeque<Proposal>,
     backpressure: backpressure::Backpressure,
+    misses: misses::Misses,
     pause: Pause,
     pub(crate) pause_status: Arc<mutex::Mutex<PauseStatus>>,
     tail: Tail,

@@ -10,6 +10,7 @@ use replication::{Index, Primary, Replica};
 use tokio::sync::{mpsc, watch};
 
 use super::maintenance::Maintenance;
+use super::misses::Misses;
 use super::primary::PrimaryState;
 use super::retention::LogGrowth;
 use super::slots::{SlotTables, owned_slots};
@@ -137,6 +138,7 @@ pub(crate) fn open(
         ),
         stored_growth: watch::Sender::default(),
         reclamation: Default::default(),
+        misses: Misses::new(&writes),
         pause: Default::default(),
         pause_status: Arc::default(),
         recent_reads: Arc::new(RecentReads::new(&config.store)),

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::appended::Appended;
+use super::input::Retries;
 use super::{Core, Driver, JoinContext, Proposal, Result, StreamSession};
 use crate::config::Settings;
 use crate::log::annotation::Annotation;
@@ -141,7 +142,12 @@ impl Driver {
 
     /// Evaluates a proposal, appends its entry and registers it for its ack level.
     pub(super) fn propose(&mut self, proposal: Proposal, now_ms: u64) -> Result<()> {
-        let (result, level, responder) = match proposal {
+        self.attempt(proposal, Retries::default(), now_ms)
+    }
+
+    fn attempt(&mut self, proposal: Proposal, retries: Retries, now_ms: u64) -> Result<()> {
+        let (result, responder) = match proposal {
+            Proposal::Retry(proposal, retries) => return self.attempt(*proposal, retries, now_ms),
             // The request was cancelled before it had any effect.
             Proposal::Write(_, responder) | Proposal::Slots(_, responder)
                 if responder.reply.is_closed() =>
@@ -149,13 +155,10 @@ impl Driver {
                 return Ok(());
             }
             Proposal::Write(write, responder) => {
-                let level = write.ack;
-                (self.write(write, now_ms), level, responder)
+                return self.propose_write(write, responder, retries, now_ms);
             }
-            Proposal::Slots(command, responder) => {
-                (self.slot_command(*command), AckLevel::Quorum, responder)
-            }
-            Proposal::Blocking(write) => return self.propose_blocking(*write, now_ms),
+            Proposal::Slots(command, responder) => (self.slot_command(*command), responder),
+            Proposal::Blocking(write) => return self.propose_blocking(*write, retries, now_ms),
             Proposal::Evict(request) => {
                 self.evict(request, now_ms);
                 return Ok(());
@@ -169,7 +172,7 @@ impl Driver {
             Ok(accepted) => Ok(accepted),
             Err(error) => Err(self.handle_corruption(error)?),
         };
-        self.respond(result, level, responder);
+        self.respond(result, AckLevel::Quorum, responder);
         Ok(())
     }
 
@@ -204,7 +207,7 @@ impl Driver {
         }
     }
 
-    fn write(&mut self, write: Write, now_ms: u64) -> Result<AcceptedWrite, WriteError> {
+    pub(super) fn write(&mut self, write: Write, now_ms: u64) -> Result<AcceptedWrite, WriteError> {
         self.may_write()?;
         if write.placement() == Placement::OwnEntry {
             self.seal_shared_entry();

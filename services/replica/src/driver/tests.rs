@@ -1,6 +1,7 @@
 //! Drives a primary one iteration at a time. The test decides when the driver learns of a sync.
 
 use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 
 use bytes::Bytes;
 use chassis::clock::Clock;
@@ -13,6 +14,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::backpressure::STALLED_TICKS_MAX;
+use super::misses::RETRIES_MAX;
 use super::turn::{TURN_WRITES_MAX, TURNS_IN_FLIGHT_MAX};
 use super::{
     BURST_BYTES, Driver, DriverHandle, Input, PauseStatus, Proposal, RoleChange, Switchover, Wakeup,
@@ -20,8 +22,11 @@ use super::{
 use crate::config::Settings;
 use crate::data_dir::DataDir;
 use crate::pubsub::Bus;
+use crate::store::apply::ApplyTask;
+use crate::store::engine::memory::Memory;
 use crate::write::{
-    AckOutcome, Action, LogRejection, PendingWrite, Write, WriteError, WriteResponder,
+    AckOutcome, Action, Condition, Effects, LogRejection, PendingWrite, Procedure, State, Write,
+    WriteError, WriteResponder,
 };
 
 const ACKED: Option<AckOutcome> = Some(AckOutcome::By(1));
@@ -134,6 +139,32 @@ impl Node {
         self.driver.pause.wait_for_write().await;
         self.iterate(Wakeup::Event).await;
         pending
+    }
+
+    /// Switches to an engine in which the key `cold` always misses. Its reads wait for the sender.
+    fn hold_cold_key(&mut self) -> SyncSender<()> {
+        let engine = Memory::new("g");
+        let release = engine.hold(key("cold"));
+        self.driver.engine = Arc::new(engine);
+        self.driver.switch_engine(ApplyTask::Switch(Arc::clone(&self.driver.engine))).unwrap();
+        release
+    }
+
+    async fn write_if(
+        &mut self,
+        compares: Vec<(Bytes, Condition)>,
+        action: Action,
+    ) -> PendingWrite {
+        let write = Write { compares, action, request: None, ack: AckLevel::Quorum, slot: None };
+        let (responder, pending) = WriteResponder::new();
+        self.propose(Proposal::Write(write, responder)).await;
+        pending
+    }
+
+    /// Waits for a write that was set aside, and attempts it once.
+    async fn retry(&mut self) {
+        let retry = tokio::time::timeout(testkit::TIMEOUT, self.driver.writes.recv()).await;
+        self.driver.propose(retry.unwrap().unwrap(), 1_000).unwrap();
     }
 
     fn shows(&self, name: &str) -> bool {
@@ -320,4 +351,63 @@ async fn full_tail_rejects_writes_without_quorum() {
     let session = primary.connected(MemberId(0));
     primary.disconnected(MemberId(0), session);
     assert!(node.rejects_for_full_tail(waiting).await);
+}
+
+/// Reads the key `cold`, and writes the key `copy`.
+#[derive(Debug)]
+struct ColdCopy;
+
+impl Procedure for ColdCopy {
+    fn name(&self) -> &'static str {
+        "COPY"
+    }
+
+    fn keys(&self) -> &[Bytes] {
+        &[]
+    }
+
+    fn run(&self, state: &mut dyn State, _: u64) -> Result<Effects, WriteError> {
+        let bytes = state.get(&key("cold"))?.map_or(0, |record| record.value.len());
+        Ok(Effects { changes: vec![change("copy", bytes)], ..Effects::default() })
+    }
+}
+
+#[tokio::test]
+async fn miss_delays_no_other_write_and_completes_even_if_it_always_misses() {
+    let mut node = Node::start().await;
+    let release = node.hold_cold_key();
+    let cold = node.write_if(Vec::new(), Action::Run(Arc::new(ColdCopy))).await;
+    let mut other = node.put("other", 1).await;
+    node.sync().await;
+    assert_eq!(outcome(&mut other), ACKED);
+    assert!(node.confirms_leadership().await);
+    drop(release);
+    for _ in 0..RETRIES_MAX {
+        assert!(!is_evaluated(&cold) && !node.has_appended("copy"));
+        node.retry().await;
+    }
+    assert!(is_evaluated(&cold) && node.has_appended("copy"));
+}
+
+#[tokio::test]
+async fn condition_that_missed_sees_write_that_overtook_it() {
+    let mut node = Node::start().await;
+    let release = node.hold_cold_key();
+    let compares = vec![(key("cold"), Condition::Absent)];
+    let guarded = node.write_if(compares, Action::Apply(vec![change("guarded", 1)])).await;
+    assert!(is_evaluated(&node.put("cold", 1).await) && !is_evaluated(&guarded));
+    drop(release);
+    node.retry().await;
+    assert!(is_evaluated(&guarded) && !node.has_appended("guarded"));
+}
+
+#[tokio::test]
+async fn write_cancelled_during_its_miss_has_no_effect() {
+    let mut node = Node::start().await;
+    let release = node.hold_cold_key();
+    drop(node.write_if(Vec::new(), Action::Run(Arc::new(ColdCopy))).await);
+    node.put("cold", 1).await;
+    drop(release);
+    node.retry().await;
+    assert!(!node.has_appended("copy"));
 }

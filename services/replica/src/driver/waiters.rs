@@ -10,7 +10,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::appended::Appended;
-use super::{BURST_BYTES, Driver, Result};
+use super::input::Retries;
+use super::{BURST_BYTES, Driver, Proposal, Result};
 use crate::blocking_write::{Attempt, BlockingProcedure, BlockingWrite};
 use crate::write::{Effects, Placement, WriteError};
 
@@ -19,13 +20,23 @@ const STEPS_TIME_MS: u64 = 10;
 
 impl Driver {
     /// Runs a blocking write for the first time, and keeps it if it finds nothing.
-    pub(super) fn propose_blocking(&mut self, write: BlockingWrite, now_ms: u64) -> Result<()> {
+    pub(super) fn propose_blocking(
+        &mut self,
+        write: BlockingWrite,
+        retries: Retries,
+        now_ms: u64,
+    ) -> Result<()> {
         if write.is_cancelled() {
             return Ok(());
         }
+        self.start_attempt(retries);
         let attempt = self
             .may_write()
             .and_then(|()| write.procedure.attempt(&mut Appended::new(self, now_ms), now_ms));
+        if let Some(misses) = self.misses.finish() {
+            self.set_aside(Proposal::Blocking(Box::new(write)), misses, retries);
+            return Ok(());
+        }
         match attempt {
             Ok(Attempt::Blocked { keys, timeout, registration }) => {
                 if let Err(error) = self.append_effects(registration, Placement::SharedEntry) {
