@@ -46,6 +46,18 @@ pub fn is_in_space(key: &[u8]) -> bool {
     key.first() == Some(&SPACE)
 }
 
+/// Returns whether a stored key is that of a tree page, or of a record with root pages: a consumer group,
+/// or the root of a stream's blocks. A command changes a small part of such a record, which is no element.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
+#[inline]
+#[must_use]
+pub fn is_page_key(key: &[u8]) -> bool {
+    key.starts_with(RECORD_PREFIX)
+        && matches!(key.get(RECORD_PREFIX.len() + ID_BYTES), Some(b'p' | b'g' | b'r'))
+}
+
 /// Returns whether a record with this content type is a header, whose value is not the user's data.
 #[must_use]
 pub fn is_header_type(content_type: &str) -> bool {

@@ -95,7 +95,6 @@ pub use config::{Failover, Group, Member, Role};
 pub use config_facade::{Config, Replication, Store};
 
 use config::Settings;
-use data_dir::DataDir;
 use divergence::DivergenceChecker;
 use driver::{Driver, DriverHandle};
 use failover::lease::LeaseTask;
@@ -159,7 +158,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let was_primary = handle.was_primary;
     let members = Members::new(&context.config.replication, &context.node, connector.clone())?;
     let members = members.with_profile(handle.view.clone());
-    let (replica, lease_task) = assemble(&context, &driver, handle, &members, &dir)?;
+    let (replica, lease_task) = assemble(&context, &driver, handle, &members)?;
     let Shared { view, inbox, survey, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);
     let reporting = survey.clone().report_health(context.health.clone(), context.stop.clone());
@@ -240,12 +239,11 @@ fn assemble(
     driver: &Driver,
     handle: DriverHandle,
     members: &Members,
-    dir: &DataDir,
 ) -> Result<(ReplicaHandle, Option<LeaseTask>), StartError> {
     let DriverHandle { inbox, writes, view, signals, lag_history, .. } = handle;
     let forward = Forwarder::new(&context.node, &context.config.replication, &context.trust)?;
     let copies = CopyTracker::default();
-    let features = dir.feature_gate(&context.config);
+    let features = driver.features.clone();
     let survey =
         Survey::new(context, members.clone(), view.clone(), copies.clone(), features.clone());
     let groups = Groups::new(context)?;

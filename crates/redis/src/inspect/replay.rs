@@ -51,6 +51,12 @@ impl CollectionCopy {
         self.bytes
     }
 
+    /// Returns the value of the record with this stored key.
+    #[must_use]
+    pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
+        self.records.0.get(key).map(|record| &record.value)
+    }
+
     /// Adds or replaces a record. It copies the value, which may be part of a much larger buffer.
     pub fn insert(&mut self, subkey: &[u8], value: &[u8]) {
         let key = self.id.record_key(subkey);

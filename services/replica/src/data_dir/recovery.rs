@@ -10,10 +10,13 @@ use storage::{GroupState, RealFileSystem, Wal};
 
 use super::contents::check_group;
 use crate::config::{Role, Settings};
+use crate::log::edits::has_edits;
 use crate::log::{self, GROUP, Log, READ_BYTES};
+use crate::store::apply::{BATCH_MAX, limit_changes};
+use crate::store::edits::{resolve_after_tail, resolved_bytes};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
-use crate::store::engine::{Applied, Engine};
+use crate::store::engine::{Applied, Engine, EngineError};
 use crate::store::tail::Tail;
 
 const CORRUPT_STATE: &str = "the stored state is corrupt, and the log has been compacted too far to rebuild it. Keep this \
@@ -41,7 +44,7 @@ pub(crate) fn open_survivor(config: &Settings) -> Result<Survivor, StartError> {
         return Ok(Survivor { log, engine, tail: Tail::default(), epoch });
     }
     let state = reconcile(&log, &applied, Role::Primary)?;
-    let (_, tail) = replay(&log, &applied, &state)?;
+    let (_, tail) = replay(&log, &engine, &state)?;
     Ok(Survivor { log, engine, tail, epoch })
 }
 
@@ -188,14 +191,16 @@ fn has_applied_entry(log: &Log, state: &GroupState, head: Head) -> Result<bool, 
     Ok(entries.first().is_some_and(|entry| entry.head() == head))
 }
 
-/// Reads the entries that the engine has not applied.
+/// Reads the entries that the engine has not applied. If they have edits, it may apply committed ones.
 pub(crate) fn replay(
     log: &Log,
-    applied: &Applied,
+    engine: &dyn Engine,
     state: &GroupState,
 ) -> Result<(Recovered, Tail), StartError> {
+    let applied = engine.applied();
+    let mut can_apply = true;
     let mut head = applied.head;
-    let mut epochs = applied.epochs.clone();
+    let mut epochs = applied.epochs;
     let mut tail = Tail::default();
     while head.index() < state.last {
         let entries = log.read(head.index().next(), READ_BYTES).map_err(unreadable)?;
@@ -208,10 +213,16 @@ pub(crate) fn replay(
         }
         for entry in entries.iter().take_while(|entry| entry.position.index <= state.last) {
             check(entry, &head)?;
-            let decoded = tail
+            let mut decoded = tail
                 .decode(entry)
                 .map_err(|error| StartError::with_source("cannot read a log entry", error))?;
-            tail.push(decoded, entry.command.len());
+            resolve_after_tail(&mut decoded, &tail, engine);
+            let bytes = resolved_bytes(&decoded).max(entry.command.len());
+            tail.push(decoded, bytes);
+            if can_apply && has_edits(entry) {
+                // The apply thread meets the same error, and handles it.
+                can_apply = shorten(&mut tail, engine, state.hard_state.commit).is_ok();
+            }
             epochs.push(entry.position);
             head = entry.head();
         }
@@ -221,6 +232,19 @@ pub(crate) fn replay(
     let epoch = Epoch(term.0);
     let is_filling = state.filling;
     Ok((Recovered { epoch, head, commit, epochs, is_filling }, tail))
+}
+
+/// Applies committed entries of a large tail. Resolved edits take many times their size in the log.
+fn shorten(tail: &mut Tail, engine: &dyn Engine, commit: Index) -> Result<(), EngineError> {
+    const MAX_TAIL_BYTES: usize = 8 << 20;
+    while tail.memory_bytes() > MAX_TAIL_BYTES {
+        let mut batch = tail.between(Index::ZERO, commit, BATCH_MAX);
+        limit_changes(&mut batch);
+        let Some(last) = batch.last() else { break };
+        engine.apply(&batch)?;
+        tail.applied(last.head.index());
+    }
+    Ok(())
 }
 
 fn check(entry: &Entry, head: &Head) -> Result<(), StartError> {

@@ -135,6 +135,7 @@ impl Driver {
         if is_expiry_announced || self.maintenance.ticks.is_multiple_of(EVERY_SECOND) {
             self.scan_expired();
         }
+        self.hint_commit_after_edits()?;
         if self.maintenance.ticks.is_multiple_of(EVERY_SECOND) {
             self.hint_commit()?;
             self.compact()?;
@@ -221,7 +222,7 @@ impl Driver {
     }
 
     /// Stores the commit index for the next start, without an fsync per entry.
-    fn hint_commit(&mut self) -> Result<()> {
+    pub(super) fn hint_commit(&mut self) -> Result<()> {
         let commit = self.core.commit();
         // A static primary that is waiting to start keeps the record that it was the primary.
         let is_waiting = !self.core.is_primary() && !self.config.replication.may_follow();

@@ -12,6 +12,7 @@ mod core;
 mod deletions;
 mod disk_latency;
 mod disk_space;
+mod edits;
 mod eviction;
 mod full_disk;
 mod input;
@@ -52,7 +53,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::blocking_write::BlockingWrite;
 use crate::config::{Role, Settings};
-use crate::features::ElementMarker;
+use crate::features::{ElementMarker, FeatureGate};
 use crate::key_watchers::KeyWatchers;
 use crate::log::discarded::Discarded;
 use crate::log::growth_file::StoredPoint;
@@ -175,6 +176,8 @@ pub(crate) struct Driver {
     pub(crate) sweep_due: Arc<Notify>,
     key_statistics: KeyStatistics,
     element_marker: ElementMarker,
+    pub(crate) features: FeatureGate,
+    edits: edits::EditState,
     epochs: Arc<Epochs>,
     fault: Option<Arc<str>>,
     conflict: Option<conflict::Conflict>,
@@ -427,9 +430,9 @@ impl Driver {
 
     async fn perform(&mut self, effect: Effect, stop: &CancellationToken) -> Result<()> {
         if let Effect::Append { entries, .. } = &effect
-            && entries.iter().any(log::parts::is_part)
+            && entries.iter().any(log::requires_release_0_4)
         {
-            self.element_marker.set_parts();
+            self.element_marker.set_release_0_4();
         }
         match effect {
             Effect::KeepEpoch { token, epoch } => {
@@ -502,12 +505,13 @@ impl Driver {
 
     /// Decodes a logged entry and adds it to the tail.
     fn push_entry(&mut self, entry: &Entry) -> Result<()> {
-        let decoded = self.tail.decode(entry)?;
+        let mut decoded = self.tail.decode(entry)?;
+        self.resolve_edits(&mut decoded);
         if let Some(slots) = &mut self.slots {
             slots.record(&decoded);
         }
         self.mark_elements_of(&decoded);
-        self.tail.push(decoded, entry.command.len());
+        self.push_to_tail(decoded, entry.command.len());
         Ok(())
     }
 
@@ -598,6 +602,7 @@ impl Driver {
     }
 
     fn publish(&mut self) {
+        self.retry_edits();
         self.recent_reads.advance(self.core.head().index());
         self.put_counters.enter(self.core.epoch());
         self.as_replica.lag.visible(self.core.durable());
@@ -627,7 +632,7 @@ impl Driver {
             unapplied: self.tail.unapplied(),
             is_backlogged: self.is_backlogged(),
             fault: self.fault.clone().or_else(|| self.conflict_reason()),
-            quarantine: self.quarantine,
+            quarantine: self.effective_quarantine(),
             role_state: self.role_state(),
             resyncs: self.resyncs,
             key_statistics: self.key_statistics,

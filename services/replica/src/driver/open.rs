@@ -9,6 +9,7 @@ use consensus::HardState;
 use replication::{Index, Primary, Replica};
 use tokio::sync::{mpsc, watch};
 
+use super::edits::EditState;
 use super::maintenance::Maintenance;
 use super::misses::Misses;
 use super::primary::PrimaryState;
@@ -25,7 +26,7 @@ use crate::log::growth_file::GrowthFile;
 use crate::log::lag_history::LagHistory;
 use crate::log::pins::LogPins;
 use crate::log::tail_cache::TailCache;
-use crate::log::{Log, READ_BYTES, nonce};
+use crate::log::{Log, nonce};
 use crate::pubsub::Bus;
 use crate::recent_reads::RecentReads;
 use crate::store::apply::{ApplyThread, DigestHistory};
@@ -61,7 +62,8 @@ pub(crate) fn open(
     let (log, generations, engine) = open_stores(&config, !is_alone)?;
     let applied = engine.applied();
     let state = reconcile(&log, &applied, if can_resync { Role::Replica } else { Role::Primary })?;
-    let (mut recovered, tail) = replay(&log, &applied, &state)?;
+    let (mut recovered, tail) = replay(&log, &engine, &state)?;
+    let applied = engine.applied();
     let history = applied.history.or_else(|| tail.head_at(Index(1)).map(|head| head.hash));
     let contents = Contents {
         last: recovered.head.index(),
@@ -145,6 +147,8 @@ pub(crate) fn open(
         sweep_due: Arc::default(),
         key_statistics: Default::default(),
         element_marker: dir.marker.clone(),
+        features: dir.feature_gate(&config),
+        edits: EditState::after_replay(),
         epochs: Arc::new(core.epochs().clone()),
         fault: None,
         conflict: None,
@@ -213,8 +217,10 @@ fn resume_time(config: &Settings, clock: &Clock, engine: &dyn Engine, tail: &Tai
 fn replay_reader(
     log: Log,
 ) -> impl Fn(Index, Index) -> Result<Vec<Arc<DecodedEntry>>, Box<dyn std::error::Error>> + Send {
+    /// Resolved edits take many times this size.
+    const CHUNK_BYTES: usize = 512 * 1024;
     move |after, through| {
-        let entries = log.read_joined(after.next(), READ_BYTES)?;
+        let entries = log.read_joined(after.next(), CHUNK_BYTES)?;
         let entries = entries.iter().take_while(|entry| entry.position.index <= through);
         entries.map(|entry| Ok(Arc::new(DecodedEntry::decode(entry)?))).collect()
     }

@@ -294,7 +294,7 @@ impl Driver {
         if !primary.is_open() {
             return Err(WriteError::NotOpen);
         }
-        if self.quarantine.is_some() {
+        if self.effective_quarantine().is_some() {
             return Err(WriteError::Quarantined);
         }
         if self.is_unrecoverable {
@@ -407,12 +407,17 @@ impl Driver {
     }
 
     /// The caller must pass the result to [`Self::push_appended`].
-    pub(super) fn append_to_core(&mut self, command: Command) -> Result<AppendedEntry, Refused> {
-        let primary = self.core.primary().filter(|_| !self.as_primary.is_overloaded());
-        let Some(primary) = primary else { return Err(Refused::Full) };
+    pub(super) fn append_to_core(
+        &mut self,
+        mut command: Command,
+    ) -> Result<AppendedEntry, Refused> {
+        if self.as_primary.is_overloaded() {
+            return Err(Refused::Full);
+        }
         let annotation =
             Annotation { unix_ms: self.clock.unix_ms(), deletion: self.turn.deletion.take() };
-        let mut encoded = annotation.encode_after(&command);
+        let mut encoded = self.encode_command(&mut command, &annotation);
+        let Some(primary) = self.core.primary() else { return Err(Refused::Full) };
         if self.turn.may_span_entries && encoded.len() > parts::SPLIT_ABOVE_BYTES {
             let mut payloads = parts::split(&encoded, annotation);
             encoded = payloads.pop().expect("a large command has parts");
@@ -442,7 +447,7 @@ impl Driver {
             slots.record(&decoded);
         }
         self.mark_elements_of(&decoded);
-        self.tail.push(decoded, bytes);
+        self.push_to_tail(decoded, bytes);
         self.as_primary.unlogged_bytes += bytes;
     }
 

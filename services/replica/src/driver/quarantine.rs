@@ -56,7 +56,8 @@ impl Driver {
             return Ok(true);
         }
         let is_alone = self.config.replication.others(&self.node).is_empty();
-        if is_alone && self.maintenance.first > Index(1) {
+        // A replay that has failed would fail again.
+        if is_alone && (self.maintenance.first > Index(1) || self.rebuilding.is_some()) {
             return Ok(false);
         }
         self.start_quarantine(Quarantine::Corrupt(self.applied));

@@ -12,6 +12,8 @@ use redis::elements::is_header_type;
 use replication::Position;
 use replication::command::{Change, Record, Space};
 
+pub(super) use crate::log::edits::key_of;
+
 /// Maximum size of the keys and values of the entry. A larger write gets an entry of its own.
 pub(super) const MAX_BYTES: usize = 1 << 20;
 
@@ -22,12 +24,6 @@ pub(super) struct SharedEntry {
     /// The offset in `changes` of each key.
     offsets: HashMap<Bytes, usize>,
     bytes: usize,
-}
-
-pub(super) const fn key_of(change: &Change) -> &Bytes {
-    match change {
-        Change::Put { key, .. } | Change::Delete { key } => key,
-    }
 }
 
 pub(super) fn size_of_changes(changes: &[Change]) -> usize {

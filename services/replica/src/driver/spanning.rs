@@ -25,7 +25,7 @@ impl Driver {
         if !self.is_submitting_parts() {
             return Ok(());
         }
-        self.element_marker.set_parts();
+        self.element_marker.set_release_0_4();
         self.end_turn();
         self.as_primary.start_turn();
         while self.is_submitting_parts() && self.tokens.len() < PARTS_IN_FLIGHT_MAX {

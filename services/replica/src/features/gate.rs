@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use erased::SortErased as _;
 use mutex::{Mutex, MutexGuard};
+use replication::Index;
 
 use super::{ElementMarker, FeatureLevel, MemberLevels};
 
@@ -25,6 +26,8 @@ struct Shared {
     marker: ElementMarker,
     /// Caches whether `peers` has an outdated node, because every command may ask.
     has_outdated_peer: AtomicBool,
+    /// The index of the last entry that a stream could not send, because its peer cannot read it.
+    withheld: AtomicU64,
     peers: Mutex<Peers>,
 }
 
@@ -37,6 +40,8 @@ struct Peers {
     reported_followers: BTreeMap<String, Vec<String>>,
     /// The rounds for which a follower of this node that cannot read parts still counts.
     rounds_without_parts: u32,
+    /// The same for the followers that other members report.
+    reported_rounds_without_parts: u32,
 }
 
 impl Peers {
@@ -63,9 +68,15 @@ impl FeatureGate {
             outdated_followers: BTreeMap::new(),
             reported_followers: BTreeMap::new(),
             rounds_without_parts: 0,
+            reported_rounds_without_parts: 0,
         };
         let has_outdated_peer = peers.outdated().next().is_some().into();
-        Self(Arc::new(Shared { marker, has_outdated_peer, peers: Mutex::new(peers) }))
+        Self(Arc::new(Shared {
+            marker,
+            has_outdated_peer,
+            withheld: AtomicU64::new(0),
+            peers: Mutex::new(peers),
+        }))
     }
 
     /// Returns whether this node, as the primary, may log element records.
@@ -77,8 +88,32 @@ impl FeatureGate {
     pub(crate) fn allows_parts(&self) -> bool {
         let peers = self.peers();
         peers.rounds_without_parts == 0
+            && peers.reported_rounds_without_parts == 0
             && peers.outdated().next().is_none()
             && peers.members.values().flatten().all(|level| level.supports_parts())
+    }
+
+    /// Returns whether this node, as the primary, may log edits. No write depends on them, so they also
+    /// wait for a member without a known level.
+    pub(crate) fn allows_edits(&self) -> bool {
+        self.allows_parts() && self.peers().members.values().all(Option::is_some)
+    }
+
+    pub(crate) fn has_own_follower_before_0_4(&self) -> bool {
+        self.peers().rounds_without_parts > 0
+    }
+
+    /// Records that another member has a follower that reads neither parts nor edits.
+    pub(crate) fn learn_follower_before_0_4(&self) {
+        self.peers().reported_rounds_without_parts = FOLLOWER_ROUNDS;
+    }
+
+    pub(crate) fn record_withheld(&self, index: Index) {
+        self.0.withheld.fetch_max(index.0, Relaxed);
+    }
+
+    pub(crate) fn last_withheld(&self) -> Index {
+        Index(self.0.withheld.load(Relaxed))
     }
 
     /// Returns whether this node has held element records.
@@ -133,6 +168,8 @@ impl FeatureGate {
     pub(crate) fn end_round(&self) {
         self.update(|peers| {
             peers.rounds_without_parts = peers.rounds_without_parts.saturating_sub(1);
+            peers.reported_rounds_without_parts =
+                peers.reported_rounds_without_parts.saturating_sub(1);
             peers.outdated_followers.retain(|_, rounds| {
                 *rounds += 1;
                 *rounds < FOLLOWER_ROUNDS
@@ -186,6 +223,22 @@ mod tests {
     fn gate(dir: &tempfile::TempDir, recorded: &[(&str, FeatureLevel)]) -> FeatureGate {
         let marker = ElementMarker::new(dir.path().to_owned(), &Manifest::new("replica", "a"));
         FeatureGate::new(marker, vec!["b".to_owned(), "c".to_owned()], &levels(recorded))
+    }
+
+    #[test]
+    fn edits_wait_for_every_member_and_for_followers_of_other_members() {
+        let dir = tempfile::tempdir().unwrap();
+        let gate = gate(&dir, &[("b", NEW)]);
+        assert!(!gate.allows_edits());
+        gate.observe("c", FeatureLevel::RELEASE_0_3);
+        assert!(!gate.allows_edits());
+        gate.observe("c", NEW);
+        gate.learn_follower_before_0_4();
+        for _ in 0..FOLLOWER_ROUNDS {
+            assert!(!gate.allows_edits() && !gate.has_own_follower_before_0_4());
+            gate.end_round();
+        }
+        assert!(gate.allows_edits());
     }
 
     #[test]

@@ -17,8 +17,8 @@ pub(crate) struct ElementMarker(Arc<Shared>);
 struct Shared {
     dir: PathBuf,
     is_set: AtomicBool,
-    /// The log has had a [part](crate::log::parts) of a write.
-    has_parts: AtomicBool,
+    /// The log has had a [part](crate::log::parts) of a write, or an [edit](crate::log::edits).
+    requires_0_4: AtomicBool,
     /// Serializes the writes of the manifest, so that none lowers its version again.
     manifest_lock: Mutex<()>,
 }
@@ -26,8 +26,8 @@ struct Shared {
 impl ElementMarker {
     pub(crate) fn new(dir: PathBuf, manifest: &Manifest) -> Self {
         let is_set = manifest.requires_release_0_3().into();
-        let has_parts = manifest.requires_release_0_4().into();
-        Self(Arc::new(Shared { dir, is_set, has_parts, manifest_lock: Mutex::default() }))
+        let requires_0_4 = manifest.requires_release_0_4().into();
+        Self(Arc::new(Shared { dir, is_set, requires_0_4, manifest_lock: Mutex::default() }))
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -49,14 +49,15 @@ impl ElementMarker {
         }
     }
 
-    /// Like [`Self::set`], for a log that is about to get a part.
-    pub(crate) fn set_parts(&self) {
-        if self.0.has_parts.swap(true, SeqCst) {
+    /// Like [`Self::set`], for a log that is about to get a part or an edit.
+    pub(crate) fn set_release_0_4(&self) {
+        if self.0.requires_0_4.swap(true, SeqCst) {
             return;
         }
         self.0.is_set.store(true, SeqCst);
         tracing::info!(
-            "a write spans log entries; releases before 0.4.0 can no longer open this data directory"
+            "the log has page edits or a write that spans entries; releases before 0.4.0 cannot \
+             open this data directory"
         );
         if let Err(error) = self.update_manifest() {
             tracing::warn!(error = chain(&error), "cannot update the manifest");
@@ -66,7 +67,7 @@ impl ElementMarker {
     /// Returns whether `manifest` has the version that the marker requires.
     pub(crate) fn is_recorded_in(&self, manifest: &Manifest) -> bool {
         self.is_set() == manifest.requires_release_0_3()
-            && self.0.has_parts.load(SeqCst) == manifest.requires_release_0_4()
+            && self.0.requires_0_4.load(SeqCst) == manifest.requires_release_0_4()
     }
 
     /// Writes `manifest` durably, with the version that the marker requires.
@@ -77,7 +78,7 @@ impl ElementMarker {
 
     fn store_locked(&self, manifest: &mut Manifest) -> Result<(), DataDirError> {
         // A manifest without an owner must stay adoptable.
-        if self.0.has_parts.load(SeqCst) && !manifest.node.is_empty() {
+        if self.0.requires_0_4.load(SeqCst) && !manifest.node.is_empty() {
             manifest.require_release_0_4();
         } else if self.is_set() {
             manifest.require_release_0_3();

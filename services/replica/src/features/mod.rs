@@ -30,7 +30,7 @@ impl FeatureLevel {
     pub(crate) const RELEASE_0_2: Self = Self(1);
     /// Adds the element records of large collections and streams.
     pub(crate) const RELEASE_0_3: Self = Self(2);
-    /// Adds writes that [span log entries](crate::log::parts).
+    /// Adds writes that [span log entries](crate::log::parts), and [edits](crate::log::edits) of pages.
     const PARTS: Self = Self(3);
     pub(crate) const CURRENT: Self = Self::PARTS;
 

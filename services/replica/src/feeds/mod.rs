@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::join_limit::JoinLimit;
 pub(crate) use self::shared_events::{MIN_SHARED_BYTES, SharedEvents};
+use crate::log::edits::without_edits;
 use crate::log::{Log, parts};
 use crate::view::View;
 
@@ -309,7 +310,7 @@ impl ChangedKeys {
         let key_of = |change: Change| match change {
             Change::Put { key, .. } | Change::Delete { key } => key,
         };
-        let keys = match Command::decode(entry.position, &entry.command) {
+        let keys = match Command::decode(entry.position, without_edits(&entry.command)) {
             Ok(Command::Write { changes }) => changes.into_iter().map(key_of).collect(),
             Ok(Command::Expire { keys }) => keys,
             // Other entries produce no event.

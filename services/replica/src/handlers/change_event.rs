@@ -11,6 +11,7 @@ use super::element::collection_change;
 use super::input;
 use super::item::text_or_base64;
 use crate::encoding::to_wire;
+use crate::log::edits::without_edits;
 use crate::replica::collections::omitted_content_type;
 
 /// Converts log entries to events.
@@ -26,7 +27,7 @@ pub(super) struct EventFormat<'a> {
 impl EventFormat<'_> {
     /// Returns the changes of an entry, if it has any under the prefix.
     pub(super) fn event(self, entry: &Entry) -> Option<KeyChangeEvent> {
-        let changes = match Command::decode(entry.position, &entry.command).ok()? {
+        let changes = match Command::decode(entry.position, without_edits(&entry.command)).ok()? {
             Command::Found { .. }
             | Command::Begin
             | Command::Digest { .. }
@@ -44,7 +45,9 @@ impl EventFormat<'_> {
     /// Returns the indexes of the changes in the event of `entry`, if it is a write whose event
     /// depends on nothing else. That is not so for a large collection.
     pub(super) fn plain_changes(self, entry: &Entry) -> Option<Vec<usize>> {
-        let Ok(Command::Write { changes }) = Command::decode(entry.position, &entry.command) else {
+        let Ok(Command::Write { changes }) =
+            Command::decode(entry.position, without_edits(&entry.command))
+        else {
             return None;
         };
         let mut included = Vec::new();

@@ -43,7 +43,7 @@ impl Annotation {
         if let Some(annotation) = super::parts::encoded_annotation(encoded) {
             return postcard::from_bytes(annotation).ok();
         }
-        let (_format, body) = encoded.split_first()?;
+        let (_format, body) = super::edits::without_edits(encoded).split_first()?;
         let (_command, rest) = postcard::take_from_bytes::<Command>(body).ok()?;
         postcard::from_bytes(rest).ok()
     }

@@ -57,8 +57,8 @@ impl Discarded {
     pub(crate) fn save<'a>(&self, entries: impl Iterator<Item = &'a Entry>) -> io::Result<()> {
         // Also save an undecodable entry: a later release may understand it.
         let has_changes =
-            |entry: &&Entry| discarded::changes(entry).map_or(true, |changes| !changes.is_empty());
-        let changed: Vec<_> = entries.filter(has_changes).collect();
+            |entry: &Entry| discarded::changes(entry).map_or(true, |changes| !changes.is_empty());
+        let changed: Vec<_> = entries.map(without_edits).filter(has_changes).collect();
         if changed.is_empty() {
             return Ok(());
         }
@@ -69,7 +69,7 @@ impl Discarded {
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
         for entry in &changed {
-            file.write_all(&wire::encode(*entry))?;
+            file.write_all(&wire::encode(entry))?;
         }
         file.sync_all()?;
         File::open(&self.dir)?.sync_all()?;
@@ -133,6 +133,12 @@ impl Discarded {
     }
 }
 
+/// Edits have no meaning without the state that the node discards with them.
+fn without_edits(entry: &Entry) -> Entry {
+    let command = entry.command.slice_ref(super::edits::without_edits(&entry.command));
+    Entry { position: entry.position, hash: entry.hash, command }
+}
+
 /// The complete entries of an archive file.
 struct FileContents {
     entries: Vec<Entry>,
@@ -166,6 +172,16 @@ mod tests {
     use replication::{Epoch, Head};
 
     use super::*;
+
+    #[test]
+    fn write_is_saved_without_its_edits() {
+        let dir = tempfile::tempdir().unwrap();
+        let entry = Head::genesis("g").extend(Epoch(1), crate::log::edits::tests::FIXTURE.into());
+        let file = Discarded::open(dir.path()).unwrap();
+        file.save(std::iter::once(&entry)).unwrap();
+        let saved = file.page(None, 1).unwrap().entries;
+        assert_eq!(discarded::changes(&saved[0]).unwrap().len(), 1);
+    }
 
     #[test]
     fn saved_entry_survives_torn_tail_and_is_listed_once() {

@@ -2,6 +2,7 @@
 
 pub(crate) mod annotation;
 pub(crate) mod discarded;
+pub(crate) mod edits;
 pub(crate) mod growth_file;
 pub(crate) mod lag_history;
 pub(crate) mod parts;
@@ -168,6 +169,11 @@ impl Log {
             _ => state.first.min(applied.index()),
         }
     }
+}
+
+/// Returns whether `entry` has a format that releases before 0.4.0 cannot read.
+pub(crate) fn requires_release_0_4(entry: &Entry) -> bool {
+    parts::is_part(entry) || edits::has_edits(entry)
 }
 
 fn decode(from: Index, records: Vec<storage::Entry>) -> Result<Vec<Entry>, LogError> {

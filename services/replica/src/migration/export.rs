@@ -17,6 +17,7 @@ use tokio::time::timeout_at;
 use crate::blocking;
 use crate::config::Role;
 use crate::driver::table_key;
+use crate::log::edits::without_edits;
 use crate::peer::PeerError;
 use crate::replica::ReplicaHandle;
 use crate::replica::read::ReadError;
@@ -207,7 +208,7 @@ fn changed(
     if crate::log::parts::is_part(entry) {
         return Ok(None);
     }
-    let command = Command::decode(entry.position, &entry.command)?;
+    let command = Command::decode(entry.position, without_edits(&entry.command))?;
     if matches!(command, Command::Move { .. }) {
         // These records belong to slots that this group does not own.
         return Ok(Some(Vec::new()));

@@ -77,8 +77,10 @@ pub(crate) enum PeerError {
          streams of this group; upgrade it"
     )]
     OutdatedPeer,
-    #[error("the peer's release cannot replicate a write that spans log entries; upgrade it")]
-    PartsUnsupported,
+    #[error(
+        "the peer's release cannot read the next log entry, so it needs a snapshot; upgrade it"
+    )]
+    FormatUnsupported,
     #[error("this node is quarantined and does not send snapshots")]
     Quarantined,
     #[error("the peer's snapshot does not belong to this node's history")]

@@ -121,6 +121,8 @@ pub(crate) struct Report {
     /// The non-member followers with such a release that have recently contacted the node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) outdated_followers: Vec<String>,
+    /// A non-member follower with a release before 0.4.0 has recently contacted the node.
+    pub(crate) has_follower_before_0_4: bool,
 }
 
 /// Outcome of a survey request to one member.

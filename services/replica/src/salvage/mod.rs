@@ -3,6 +3,7 @@
 //! A salvage copies the readable records and applies the intact log entries on top. Entries are
 //! unconditional, so each can be applied without its predecessors, and applying them again recovers
 //! recently written keys from a damaged table. The result starts a new history, as after a restore.
+//! Only the edit of a tree page depends on an earlier entry.
 
 mod collections;
 mod state;
@@ -21,6 +22,7 @@ use crate::config::Replication;
 use crate::log::GROUP;
 use crate::log::parts::{self, LeadingParts};
 use crate::restore::start_history;
+use crate::store::edits::{is_unresolved, resolve_record};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, DecodedEntry, Engine as _, EngineError};
@@ -139,6 +141,21 @@ impl ReplicaData {
     }
 }
 
+/// Resolves the edits of `entry`, and returns whether all succeeded. A page whose previous version is
+/// lost is deleted, so that its collection fails the check and is rebuilt from its elements.
+fn resolve_edits(store: &Store, entry: &mut DecodedEntry) -> Result<bool, EngineError> {
+    let mut is_complete = true;
+    for (key, record) in entry.mutations.iter_mut().filter(|mutation| is_unresolved(mutation)) {
+        let Some(edit) = record.take() else { continue };
+        *record = match store.get(key)? {
+            Some(newer) if newer.version >= edit.version => Some(newer),
+            previous => resolve_record(&edit, previous),
+        };
+        is_complete &= record.is_some();
+    }
+    Ok(is_complete)
+}
+
 /// Applies the intact entries from `from` on, and describes the lost ones after `applied`. Returns
 /// the position before the first lost entry, so that later session tokens fail.
 fn replay(
@@ -169,7 +186,12 @@ fn replay(
                 lost.push(format!("the write with version {position}{unless}"));
                 continue;
             }
-            store.apply(&[Arc::new(DecodedEntry::decode(&entry)?)])?;
+            let mut decoded = DecodedEntry::decode(&entry)?;
+            // Any other loss explains the lost page, and also starts the repair of the collections.
+            if !resolve_edits(store, &mut decoded)? && lost.is_empty() {
+                lost.push(format!("a page that the write with version {position} edits"));
+            }
+            store.apply(&[Arc::new(decoded)])?;
             if index == complete.index.next() {
                 complete = position;
             }

@@ -5,6 +5,7 @@ pub(crate) mod ancestors;
 pub(crate) mod apply;
 pub(crate) mod background;
 pub(crate) mod disk_space;
+pub(crate) mod edits;
 pub(crate) mod elements;
 pub(crate) mod engine;
 pub(crate) mod idempotency;

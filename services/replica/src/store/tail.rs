@@ -39,7 +39,7 @@ impl Tail {
         DecodedEntry::decode(&self.parts.resolve(entry))
     }
 
-    /// Appends an entry. `bytes` is its size in the log.
+    /// Appends an entry. `bytes` is its size in the log, with whole records for its edits.
     pub(crate) fn push(&mut self, entry: DecodedEntry, bytes: usize) {
         self.bytes += bytes;
         self.changes += entry.mutations.len();
@@ -126,7 +126,7 @@ impl Tail {
         self.bytes + self.changes * CHANGE_OVERHEAD_BYTES
     }
 
-    /// Returns the total size of the entries in the log.
+    /// Returns the total size of the entries, as it was pushed.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Member;
 use crate::driver::{Connection, Input};
+use crate::log::edits::has_edits;
 use crate::peer::connect::CopyProtocol;
 use crate::peer::install::{SnapshotReceiver, with_keepalives};
 use crate::peer::{
@@ -263,8 +264,16 @@ impl<S: ByteStream> OpenStream<'_, S> {
     }
 
     async fn send_to_driver(&self, message: FromPrimary) -> Result<()> {
+        let awaited = end_of_many_edits(&message);
         let input = Input::FromPrimary { connection: self.number, message };
-        self.follower.shared.inbox.send(input).await.map_err(|_| PeerError::Stopped)
+        self.follower.shared.inbox.send(input).await.map_err(|_| PeerError::Stopped)?;
+        if let Some(last) = awaited {
+            let mut views = self.follower.shared.view.clone();
+            let appended = views.wait_for(|view| view.head.index() >= last);
+            // The driver may reject the entries.
+            let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, appended).await;
+        }
+        Ok(())
     }
 
     async fn send(&self, message: &FromReplica) -> Result<()> {
@@ -296,4 +305,14 @@ fn log_rejection(member: &Member, refusal: &Refusal) {
             tracing::error!(member = %member.name, %refusal, "primary rejected this node")
         }
     }
+}
+
+/// Returns the last index of a frame with many edits. Their pages take many times the size of the frame,
+/// so the backlog must include them before the next frame is read.
+fn end_of_many_edits(message: &FromPrimary) -> Option<replication::Index> {
+    const MIN_BYTES: usize = 64 * 1024;
+    let FromPrimary::Entries { entries, .. } = message else { return None };
+    let edited = entries.iter().filter(|entry| has_edits(entry));
+    let bytes: usize = edited.map(|entry| entry.command.len()).sum();
+    (bytes >= MIN_BYTES).then_some(entries.last()?.position.index)
 }

@@ -17,7 +17,7 @@ use super::snapshot::SnapshotSender;
 use crate::config::STREAM_IDLE_TIMEOUT;
 use crate::driver::{Input, JoinContext, StreamSession};
 use crate::features::FeatureLevel;
-use crate::log::parts;
+use crate::log::requires_release_0_4;
 use crate::peer::copy::CopyRequest;
 use crate::peer::{
     ByteStream, FRAME_BYTES, Frames, HANDSHAKE_TIMEOUT, PeerError, Process, Result, hash_at,
@@ -150,7 +150,13 @@ impl StreamServer {
         local: &Local,
         applied: Head,
     ) -> Result<Option<Plan>> {
-        let (join, step) = match Join::start(hello, local) {
+        let mut local = local.clone();
+        let withheld = self.shared.features.last_withheld();
+        if !self.peer_level.supports_parts() && withheld <= applied.index() {
+            // A snapshot takes the peer past the entries that it cannot read.
+            local.base = local.base.max(withheld);
+        }
+        let (join, step) = match Join::start(hello, &local) {
             Ok(started) => started,
             Err(refusal) => return self.send(&FromPrimary::Refused(refusal)).await.map(|()| None),
         };
@@ -318,9 +324,10 @@ impl StreamServer {
         self.check_peer_level()?;
         if let FromPrimary::Entries { entries, .. } = message
             && !self.peer_level.supports_parts()
-            && entries.iter().any(parts::is_part)
+            && let Some(entry) = entries.iter().rfind(|entry| requires_release_0_4(entry))
         {
-            return Err(PeerError::PartsUnsupported);
+            self.shared.features.record_withheld(entry.position.index);
+            return Err(PeerError::FormatUnsupported);
         }
         let bytes = match message {
             FromPrimary::Entries { entries, .. } => entries.iter().map(size).sum(),

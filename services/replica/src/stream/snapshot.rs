@@ -19,6 +19,7 @@ use crate::log::pins::RESUME_TIMEOUT;
 use crate::peer::copy::{CopyFrame, CopyRequest, ResumePoint};
 use crate::peer::{FRAME_BYTES, PeerError, Result};
 use crate::replica::Shared;
+use crate::store::edits::{is_unresolved, resolve_from_snapshot};
 use crate::store::engine::{Applied, DecodedEntry, Engine, EngineError, Snapshot};
 
 /// Maximum number of records in a frame.
@@ -131,7 +132,7 @@ impl<'a> SnapshotSender<'a> {
             let at = snapshot.applied().head;
             let mut start = Bound::Unbounded;
             if let Some(sent) = &sent {
-                self.send_changes(sent, at).await?;
+                self.send_changes(sent, &snapshot).await?;
                 start = Bound::Excluded(sent.last_key.clone());
             }
             if let Some(last_key) = self.send_slice(&snapshot, start).await? {
@@ -159,9 +160,10 @@ impl<'a> SnapshotSender<'a> {
         Ok(hash == Some(at.hash))
     }
 
-    /// Sends the changes that bring the receiver's records up to `through`. They are not throttled,
+    /// Sends the changes that bring the receiver's records up to `snapshot`. They are not throttled,
     /// because every replica receives the writes at their full rate.
-    async fn send_changes(&self, sent: &ResumePoint, through: Head) -> Result<()> {
+    async fn send_changes(&self, sent: &ResumePoint, snapshot: &Arc<dyn Snapshot>) -> Result<()> {
+        let through = snapshot.applied().head;
         let mut at = sent.at;
         while at.index() < through.index() {
             let mut entries = self.shared.log.fetch_joined(at.index().next(), FRAME_BYTES).await?;
@@ -174,8 +176,14 @@ impl<'a> SnapshotSender<'a> {
             for entry in &entries {
                 let decoded =
                     DecodedEntry::decode(entry).map_err(|error| PeerError::Broken(error.into()))?;
-                let changes = decoded.mutations.into_iter();
-                for (key, record) in changes.filter(|(key, _)| *key <= sent.last_key) {
+                let mut changes = decoded.mutations;
+                changes.retain(|(key, _)| *key <= sent.last_key);
+                if changes.iter().any(is_unresolved) {
+                    let source = Arc::clone(snapshot);
+                    let resolve = move || resolve_from_snapshot(changes, &*source);
+                    changes = blocking::run("read_snapshot", resolve).await?;
+                }
+                for (key, record) in changes {
                     // One write can exceed a frame. Only its last frame advances the position, so a
                     // resumed copy repeats all of it.
                     if bytes > SPLIT_ABOVE_BYTES {

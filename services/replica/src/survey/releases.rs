@@ -17,6 +17,9 @@ impl Survey {
             Reply::Report(report) => {
                 features.observe(name, report.profile.process.level);
                 features.learn(&report.member_levels);
+                if report.has_follower_before_0_4 {
+                    features.learn_follower_before_0_4();
+                }
             }
             Reply::OlderRelease { .. } => features.observe(name, FeatureLevel::RELEASE_0_2),
             Reply::OtherNode { .. } | Reply::Unreachable(_) => (),

@@ -33,6 +33,7 @@ mod redis_blocking_group;
 mod redis_capacity;
 mod redis_client;
 mod redis_commands;
+mod redis_edits;
 mod redis_every_node;
 mod redis_eviction;
 mod redis_group;

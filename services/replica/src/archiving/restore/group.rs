@@ -12,6 +12,7 @@ use super::slots::SlotCopies;
 use super::{ArchiveError, Result};
 use crate::archiving::format::{ArchivedEntry, Content};
 use crate::driver::table_key;
+use crate::log::edits;
 use crate::log::parts::LeadingParts;
 use crate::store::engine::Applied;
 
@@ -114,7 +115,7 @@ impl GroupReplay {
                 break;
             }
             let entry = self.parts.advance(&self.applied.head.extend(epoch, command));
-            let command = Command::decode(entry.position, &entry.command)?;
+            let command = edits::decode(&entry)?;
             let is_move = matches!(command, Command::Move { .. });
             for (key, mut record) in command.mutations(entry.position) {
                 if let Some(record) = &mut record {

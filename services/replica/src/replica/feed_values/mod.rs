@@ -30,6 +30,7 @@ use self::stored::StoredKey;
 use super::ReplicaHandle;
 use super::collections::compact_record;
 use super::read::ReadError;
+use crate::log::edits;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ValueError {
@@ -54,7 +55,22 @@ pub(crate) struct EntryCollections {
     headers: BTreeMap<Bytes, Record>,
     changes: Arc<EntryChanges>,
     /// The copies as of the previous entry. A renamed collection keeps its id.
-    copies: BTreeMap<CollectionId, (CollectionCopy, OwnedSemaphorePermit)>,
+    copies: Copies,
+}
+
+type Copies = BTreeMap<CollectionId, (CollectionCopy, OwnedSemaphorePermit)>;
+
+/// Turns an edit into a put of the whole page, or into a deletion if the copy lacks that page.
+fn resolve_edit(change: &mut Change, copies: &Copies) {
+    if let Change::Put { key, value, .. } = change
+        && edits::is_placeholder(key, value)
+    {
+        let copy = CollectionId::of_key(key).and_then(|id| copies.get(&id));
+        match copy.and_then(|(copy, _)| edits::resolve(value, copy.get(key)?)) {
+            Some(page) => *value = page,
+            None => *change = Change::Delete { key: key.clone() },
+        }
+    }
 }
 
 impl FeedValues {
@@ -79,23 +95,28 @@ impl FeedValues {
 
     /// Advances to `entry`. The feed passes each entry that it sends to this method or to [`Self::skip`].
     pub(crate) fn advance(&mut self, entry: &Entry) -> EntryCollections {
-        let changes = match Command::decode(entry.position, &entry.command) {
+        let mut changes = match edits::decode(entry) {
             Ok(Command::Write { changes }) => changes,
             Ok(Command::Expire { keys }) => {
                 keys.into_iter().map(|key| Change::Delete { key }).collect()
             }
             Ok(_) | Err(_) => Vec::new(),
         };
+        let mut copies = Copies::new();
+        for change in &changes {
+            if let Some((copy, memory)) = self.copies.remove_with_permit(edits::key_of(change)) {
+                copies.insert(copy.id(), (copy, memory));
+            }
+        }
+        for change in &mut changes {
+            resolve_edit(change, &copies);
+        }
         let mut collections = EntryCollections {
             headers: BTreeMap::new(),
             changes: Arc::new(EntryChanges::new(&changes, 0)),
-            copies: BTreeMap::new(),
+            copies,
         };
         for change in changes {
-            let (Change::Put { key, .. } | Change::Delete { key }) = &change;
-            if let Some((copy, memory)) = self.copies.remove_with_permit(key) {
-                collections.copies.insert(copy.id(), (copy, memory));
-            }
             if let Change::Put { key, value, content_type, expires_at_ms } = change
                 && content_type.as_deref().is_some_and(is_header_type)
             {

@@ -72,8 +72,9 @@ pub(crate) struct DecodedEntry {
 }
 
 impl DecodedEntry {
+    /// An edit becomes a placeholder, which the tail or the engine [resolves](super::edits).
     pub(crate) fn decode(entry: &replication::Entry) -> Result<Self, UnknownCommand> {
-        let command = Command::decode(entry.position, &entry.command)?;
+        let command = crate::log::edits::decode(entry)?;
         let check = match command {
             Command::Digest { at, root } => Some((at, root)),
             _ => None,
@@ -93,6 +94,8 @@ pub(crate) enum EngineError {
     MissingFile(std::path::PathBuf),
     #[error("the storage engine's data in {} is damaged", .0.display())]
     DamagedFile(std::path::PathBuf),
+    #[error("a stored page differs from the one that the log entry at {0} edits")]
+    EditMismatch(Position),
     #[error("the storage engine is reopening after the disk was full; retry shortly")]
     Reopening,
     /// Only a read that must not wait for the disk fails in this way.
@@ -130,6 +133,7 @@ impl EngineError {
             Self::Malformed(_)
             | Self::MissingFile(_)
             | Self::DamagedFile(_)
+            | Self::EditMismatch(_)
             | Self::Fjall(Error::Storage(_)) => true,
             Self::Fjall(error) => matches!(
                 error,

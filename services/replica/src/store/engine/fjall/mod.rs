@@ -62,6 +62,7 @@ use super::{
     Applied, DecodedEntry, Engine, EngineError, Footprint, Result, Snapshot, TableFile, io_error,
     journal,
 };
+use crate::store::edits::resolve_batch;
 
 const EXPIRY: u8 = b'x';
 /// Size of the part of an expiry index key that precedes the record's key.
@@ -297,6 +298,10 @@ impl Engine for Store {
     }
 
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>> {
+        // `get` is unavailable during the replay after a full disk.
+        let resolved =
+            resolve_batch(entries, &|key| self.snapshot_of(self.writer()?).read_through(key))?;
+        let entries = &resolved[..];
         let opened = self.writer()?;
         let mut writer = opened.start_batch()?;
         let mut next = self.metadata().clone();

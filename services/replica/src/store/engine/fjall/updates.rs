@@ -120,10 +120,14 @@ impl Store {
 
 /// Estimates the memory that a restart needs to replay `entries`.
 pub(super) fn replay_bytes(entries: &[Arc<DecodedEntry>]) -> u64 {
+    /// A restart applies edits of pages as it reads them, so their size bounds only its duration.
+    const PAGE_DIVISOR: u64 = 16;
     let mut bytes = entries.len() as u64 * OVERHEAD_BYTES;
     for (key, record) in entries.iter().flat_map(|entry| &entry.mutations) {
         let value_bytes = record.as_ref().map_or(0, |record| record.value.len());
-        bytes += OVERHEAD_BYTES + (key.len() + value_bytes) as u64;
+        let size = OVERHEAD_BYTES + (key.len() + value_bytes) as u64;
+        let is_page = record.is_some() && redis::elements::is_page_key(key);
+        bytes += if is_page { size / PAGE_DIVISOR } else { size };
     }
     bytes
 }
