@@ -22,7 +22,7 @@
 //! - `update`: the read-modify-write operations that the driver runs.
 //! - `blocking_write`: the writes that wait in the driver until a key has something for them.
 //! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
-//! - `recent_reads`: the time of the last read of each key, for eviction.
+//! - `recent_reads`: the time of the last read of each key, for eviction. `stamp_history` gives its age.
 //! - `features`: negotiates new formats with the other nodes during a rolling upgrade.
 //! - `store`, `log`: the key-value state and the replication log.
 //! - `config_facade`: the released [`Config`], which [`start()`] converts into the settings.
@@ -69,6 +69,7 @@ mod replica;
 mod restore;
 mod restore_command;
 mod salvage;
+mod stamp_history;
 mod store;
 mod stream;
 mod survey;
@@ -325,7 +326,9 @@ fn spawn_supervision(
 
 /// Starts the jobs that return the disk space of deleted keys.
 fn spawn_cleanup(context: &Context<Settings>, jobs: &Jobs, replica: &ReplicaHandle) {
-    if let Some(limit_bytes) = context.config.store.eviction_limit() {
+    if let Some(limit_bytes) = context.config.store.eviction_limit()
+        && context.config.store.eviction_policy != config::EvictionPolicy::NoEviction
+    {
         spawn_until_stop(context, "evict", eviction::run(replica.clone(), limit_bytes));
     }
     jobs.spawn("sweep", |job| replica::sweep::run(replica.clone(), job));

@@ -302,6 +302,11 @@ pub(crate) enum WriteError {
     #[error("the disk is full, and the node is reclaiming space; retry shortly, or delete keys")]
     Reclaiming,
     #[error(
+        "the data exceeds store.evict_above_bytes, and store.eviction_policy has no key to evict; \
+         delete keys or raise the limit"
+    )]
+    OverLimit,
+    #[error(
         "the condition on key `{}` failed; read the key again and retry with its current version",
         String::from_utf8_lossy(key.get(1..).unwrap_or_default())
     )]

@@ -8,18 +8,22 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum EvictionPolicy {
     VolatileTtl,
     VolatileLru,
+    VolatileLfu,
     VolatileRandom,
     AllKeysLru,
+    AllKeysLfu,
     AllKeysRandom,
     NoEviction,
 }
 
 impl EvictionPolicy {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 8] = [
         Self::VolatileTtl,
         Self::VolatileLru,
+        Self::VolatileLfu,
         Self::VolatileRandom,
         Self::AllKeysLru,
+        Self::AllKeysLfu,
         Self::AllKeysRandom,
         Self::NoEviction,
     ];
@@ -28,19 +32,29 @@ impl EvictionPolicy {
         match self {
             Self::VolatileTtl => "volatile-ttl",
             Self::VolatileLru => "volatile-lru",
+            Self::VolatileLfu => "volatile-lfu",
             Self::VolatileRandom => "volatile-random",
             Self::AllKeysLru => "allkeys-lru",
+            Self::AllKeysLfu => "allkeys-lfu",
             Self::AllKeysRandom => "allkeys-random",
             Self::NoEviction => "noeviction",
         }
     }
 
     pub(crate) const fn evicts_keys_without_ttl(self) -> bool {
-        matches!(self, Self::AllKeysLru | Self::AllKeysRandom)
+        matches!(self, Self::AllKeysLru | Self::AllKeysLfu | Self::AllKeysRandom)
     }
 
     pub(crate) const fn is_lru(self) -> bool {
         matches!(self, Self::VolatileLru | Self::AllKeysLru)
+    }
+
+    pub(crate) const fn is_lfu(self) -> bool {
+        matches!(self, Self::VolatileLfu | Self::AllKeysLfu)
+    }
+
+    pub(crate) const fn ranks_by_use(self) -> bool {
+        self.is_lru() || self.is_lfu()
     }
 
     pub(crate) const fn is_random(self) -> bool {
@@ -54,11 +68,8 @@ impl TryFrom<String> for EvictionPolicy {
     fn try_from(text: String) -> Result<Self, String> {
         let name = text.trim().to_ascii_lowercase();
         Self::ALL.into_iter().find(|policy| policy.name() == name).ok_or_else(|| {
-            let alternatives = match name.strip_suffix("-lfu") {
-                Some(keys @ ("allkeys" | "volatile")) => format!("{keys}-lru"),
-                _ => format!("one of {}", Self::ALL.map(Self::name).join(", ")),
-            };
-            format!("the eviction policy {text:?} is not supported; use {alternatives}")
+            let names = Self::ALL.map(Self::name).join(", ");
+            format!("the eviction policy {text:?} is not supported; use one of {names}")
         })
     }
 }
@@ -77,7 +88,7 @@ mod tests {
     fn policy_ignores_case_and_spaces_and_error_names_alternative() {
         let parse = |text: &str| EvictionPolicy::try_from(text.to_owned());
         assert_eq!(parse(" AllKeys-LRU\r\n"), Ok(EvictionPolicy::AllKeysLru));
-        assert!(parse("volatile-lfu").unwrap_err().ends_with("use volatile-lru"));
+        assert_eq!(parse("volatile-lfu"), Ok(EvictionPolicy::VolatileLfu));
         assert!(parse("lru").unwrap_err().contains("one of volatile-ttl, "));
     }
 }

@@ -162,9 +162,7 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn eviction_limit(&self) -> Option<u64> {
-        let is_on =
-            self.evict_above_bytes > 0 && self.eviction_policy != EvictionPolicy::NoEviction;
-        is_on.then_some(self.evict_above_bytes)
+        (self.evict_above_bytes > 0).then_some(self.evict_above_bytes)
     }
 }
 

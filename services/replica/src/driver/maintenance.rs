@@ -120,6 +120,7 @@ impl Driver {
         self.manage_disk_space()?;
         self.check_size();
         self.recent_reads.tick();
+        self.recent_reads.record_time(self.clock.now());
         self.wake_sweep();
         self.expire_fences();
         self.expire_conflict();

@@ -27,6 +27,7 @@ mod replica;
 mod retention;
 mod roles;
 mod shared_entry;
+mod size_limit;
 mod slots;
 mod spanning;
 #[cfg(test)]
@@ -85,6 +86,7 @@ pub(crate) use self::pause::{PauseRequest, PauseStatus, PausedWrites};
 use self::primary::PrimaryState;
 use self::replica::ReplicaState;
 pub(crate) use self::roles::{RoleChange, Switchover};
+pub(crate) use self::size_limit::is_over_limit;
 use self::slots::SlotTables;
 pub(crate) use self::slots::{SlotCommand, claim_key, table_key};
 use self::wait_queues::WaitQueues;

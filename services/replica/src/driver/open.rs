@@ -143,7 +143,7 @@ pub(crate) fn open(
         misses: Misses::new(&writes),
         pause: Default::default(),
         pause_status: Arc::default(),
-        recent_reads: Arc::new(RecentReads::new(&config.store)),
+        recent_reads: Arc::new(RecentReads::of_node(&config)),
         sweep_due: Arc::default(),
         key_statistics: Default::default(),
         element_marker: dir.marker.clone(),

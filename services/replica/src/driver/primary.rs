@@ -327,6 +327,7 @@ impl Driver {
                 effects
             }
         };
+        self.check_size_limit(&effects)?;
         if let Some(request) = &write.request {
             let value = idempotency::encode_result(request.fingerprint, write.slot, &effects.reply);
             effects.changes.push(self.idempotency_record(request, value, now_ms));

@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time for which `volatile-ttl` spares a key after a read.
 const RECENT_READ_MS: u64 = 60_000;
-/// Time in which the new primary of a full LRU cache learns which keys are hot.
+/// Time in which the new primary of a full LRU or LFU cache learns which keys are hot.
 const GRACE_MS: u64 = 5000;
 /// The margin is the limit divided by this. The first scan starts that far below the limit, and the data
 /// may exceed the limit by as much during [`GRACE_MS`].
@@ -132,7 +132,7 @@ impl Evictor<'_> {
     async fn step(&mut self) -> Result<NextStep, ReadError> {
         let Some(used_bytes) = self.used_bytes() else { return Ok(NextStep::AfterInterval) };
         let is_nearly_full = used_bytes > self.limit_bytes - self.limit_bytes / MARGIN_DIVISOR;
-        let grace_ms = if is_nearly_full && self.policy.is_lru() { GRACE_MS } else { 0 };
+        let grace_ms = if is_nearly_full && self.policy.ranks_by_use() { GRACE_MS } else { 0 };
         let now_ms = self.replica.local_ms();
         let mut excess_bytes = used_bytes.saturating_sub(self.limit_bytes);
         if now_ms < *self.grace_end_ms.get_or_insert(now_ms + grace_ms) {

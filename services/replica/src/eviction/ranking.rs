@@ -36,6 +36,11 @@ impl Ranking {
         if self.policy.is_lru() {
             return Some(last_use);
         }
+        if self.policy.is_lfu() {
+            // The last use orders the keys of equal frequency.
+            let frequency = u64::from(self.reads.frequency(key).unwrap_or_default());
+            return Some((frequency << (u64::BITS - u8::BITS)) | (last_use >> u8::BITS));
+        }
         // By expiry alone, a hot key with a short TTL would be evicted as soon as it is stored.
         if last_read.is_some_and(|stamp| stamp >= self.recent_since) {
             return Some(RECENTLY_READ | last_use);

@@ -301,6 +301,8 @@ mod tests {
         for (policy, first, second) in [
             (EvictionPolicy::AllKeysLru, "permanent", "old"),
             (EvictionPolicy::VolatileLru, "old", "short"),
+            (EvictionPolicy::AllKeysLfu, "permanent", "old"),
+            (EvictionPolicy::VolatileLfu, "old", "short"),
             (EvictionPolicy::VolatileTtl, "short", "new"),
         ] {
             let ranking = ranking_of(policy);

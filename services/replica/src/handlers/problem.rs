@@ -24,7 +24,7 @@ impl From<WriteError> for Problem {
             | WriteError::Quarantined => Code::NoLeader,
             WriteError::Fenced { .. } => Code::Fenced,
             WriteError::Overloaded | WriteError::TailFull { .. } => Code::Overloaded,
-            WriteError::DiskFull | WriteError::Reclaiming => Code::DiskFull,
+            WriteError::DiskFull | WriteError::Reclaiming | WriteError::OverLimit => Code::DiskFull,
             WriteError::SlotMoving => Code::SlotMoving,
             WriteError::Slots(_) => Code::Conflict,
             WriteError::Precondition { .. } => Code::PreconditionFailed,

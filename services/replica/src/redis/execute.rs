@@ -336,7 +336,7 @@ impl Server {
             now_ms,
             skew: time.skew(),
             charge: self.budget.charge(),
-            budget_bytes: self.replica.shared.config.base.limits.max_buffered_bytes,
+            replica: &self.replica,
             failure: None,
             requires_commit: false,
         }

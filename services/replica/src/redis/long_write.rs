@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chassis::budget::Charge;
 use mutex::Mutex;
-use redis::{Batch, Error, Output};
+use redis::{Batch, Error, Output, Reply};
 use replication::command::{Change, Record};
 use replication::{Index, Position};
 use tokio::sync::oneshot;
@@ -18,6 +19,7 @@ use super::Server;
 use super::execute::{ChargedOutput, RETRY_DELAY, write_error};
 use super::store::Published;
 use crate::driver::{PausedWrites, Proposal};
+use crate::log::parts::SPLIT_ABOVE_BYTES;
 use crate::store::engine::EngineError;
 use crate::view::{Page, Range};
 use crate::write::{
@@ -33,6 +35,8 @@ struct Submitted {
     pending: PendingWrite,
     /// The size of its changes.
     bytes: usize,
+    /// Counts the changes against the memory budget until they are acknowledged.
+    changes_charge: Charge,
 }
 
 impl Server {
@@ -83,10 +87,11 @@ impl Server {
         let evaluated = crate::blocking::run("evaluate_long_write", move || {
             server.evaluate(paused, &batch, from)
         });
-        let Submitted { charged, pending, bytes } = evaluated.await?;
+        let Submitted { charged, pending, bytes, changes_charge } = evaluated.await?;
         let transfer_time = Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64);
         let deadline = self.replica.deadline_or_default(None) + transfer_time;
         self.replica.acknowledged(pending, self.ack(), deadline).await?;
+        drop(changes_charge);
         Ok(charged.output)
     }
 
@@ -104,14 +109,24 @@ impl Server {
             is_full: self.replica.shared.disk.is_low(),
             touched_keys: BTreeSet::new(),
         };
-        let (output, effects) = match self.run_commands(batch, from, &mut state, now_ms) {
+        let (mut output, mut effects) = match self.run_commands(batch, from, &mut state, now_ms) {
             Err(WriteError::Engine(error)) if error.is_corruption() => {
                 self.replica.read_error(&view.engine, error);
                 return Err(WriteError::Quarantined);
             }
             result => result?,
         };
-        let bytes = effects.changes.iter().map(Change::size).sum();
+        let mut bytes: usize = effects.changes.iter().map(Change::size).sum();
+        let mut changes_charge = self.budget.charge();
+        // The connection has charged the request, whose values the changes share.
+        if bytes > SPLIT_ABOVE_BYTES
+            && !changes_charge.try_overdraw(bytes.saturating_sub(batch.request_bytes(from)) as u64)
+        {
+            output.output = batch.answer(from, &Reply::Error(Error::out_of_memory()));
+            effects = Effects::default();
+            state.touched_keys.clear();
+            bytes = 0;
+        }
         let evaluated =
             Evaluated { effects: Mutex::new(effects), touched_keys: state.touched_keys };
         let write = Write {
@@ -123,7 +138,7 @@ impl Server {
         };
         let (responder, pending) = WriteResponder::new();
         resume.send(Proposal::Write(write, responder)).map_err(|_| WriteError::Overloaded)?;
-        Ok(Submitted { charged: output, pending, bytes })
+        Ok(Submitted { charged: output, pending, bytes, changes_charge })
     }
 }
 

@@ -149,6 +149,7 @@ fn command_state(context: &Context<Settings>, replica: &ReplicaHandle) -> redis:
     };
     redis::Shared::new(move || clock.now(), rand::random(), settings.script_timeout())
         .with_command_timeout(settings.command_timeout())
+        .with_memory_budget(store::budget_bytes(&context.config))
         .with_cancellation(is_cancelled)
         .with_pubsub(pubsub)
 }

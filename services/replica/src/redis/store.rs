@@ -11,8 +11,11 @@ use redis::Error;
 use replication::command::Record;
 use replication::{Index, Position};
 
+use crate::config::Settings;
+use crate::driver::is_over_limit;
 use crate::features::FeatureGate;
 use crate::recent_reads::RecentReads;
+use crate::replica::ReplicaHandle;
 use crate::store::engine::{EngineError, Snapshot};
 use crate::time::GroupTime;
 use crate::view::{Page, Range, View};
@@ -21,8 +24,13 @@ use crate::write::{Effects, State, WriteError};
 /// The size at which a page of element records ends.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// Maximum size of one write, whatever the memory budget is.
+/// Maximum size of one write, request or reply, whatever the memory budget is.
 const MAX_LONG_WRITE_BYTES: u64 = 2 << 30;
+
+/// Returns the memory that one command may use.
+pub(super) fn budget_bytes(config: &Settings) -> usize {
+    config.base.limits.max_buffered_bytes.min(MAX_LONG_WRITE_BYTES) as usize
+}
 
 /// Adapts a [`State`]. A failure of the engine fails the whole run.
 pub(super) struct Store<'a> {
@@ -38,8 +46,7 @@ pub(super) struct Store<'a> {
     /// The offset of the group time from the wall clock.
     pub(super) skew: Skew,
     pub(super) charge: Charge,
-    /// The size of the node's memory budget.
-    pub(super) budget_bytes: u64,
+    pub(super) replica: &'a ReplicaHandle,
     pub(super) failure: Option<EngineError>,
     /// A command must not show what a failover can undo, even on a replica.
     pub(super) requires_commit: bool,
@@ -82,6 +89,22 @@ impl redis::Store for Store<'_> {
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>, Error> {
         let record = self.state.get(key);
         self.check(record)
+    }
+
+    fn is_over_limit(&self) -> bool {
+        let store = &self.replica.shared.config.store;
+        self.is_writable
+            && store.eviction_limit().is_some()
+            && is_over_limit(store, &*self.replica.view().engine)
+    }
+
+    fn idle_seconds(&self, key: &[u8], record: &Record) -> Option<u64> {
+        let idle_time = self.recent_reads.idle_time(key, record.version.index)?;
+        Some(idle_time.as_secs_f64().round() as u64)
+    }
+
+    fn frequency(&self, key: &[u8]) -> Option<u8> {
+        self.recent_reads.frequency(key)
     }
 
     fn record_read(&self, key: &[u8]) {
@@ -133,7 +156,7 @@ impl redis::Store for Store<'_> {
     }
 
     fn write_budget_bytes(&self) -> usize {
-        if self.is_writable { self.budget_bytes.min(MAX_LONG_WRITE_BYTES) as usize } else { 0 }
+        if self.is_writable { budget_bytes(&self.replica.shared.config) } else { 0 }
     }
 
     fn supports_spanning_writes(&self) -> bool {

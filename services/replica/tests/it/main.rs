@@ -39,6 +39,7 @@ mod redis_eviction;
 mod redis_group;
 mod redis_large;
 mod redis_long_commands;
+mod redis_memory;
 mod redis_mirror;
 mod redis_operations;
 mod redis_partition;

@@ -3,10 +3,13 @@
 use std::ops::Range;
 
 use serde_json::json;
+use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
 use crate::redis_client::RedisClient;
-use crate::redis_large::{await_used_bytes_below, fill, lead, prepare_group, used_bytes, verify};
+use crate::redis_large::{
+    await_used_bytes_below, fill, lead, prepare_group, start_group, used_bytes, verify,
+};
 use crate::redis_operations::info_field;
 
 /// Space for 100 of the keys that [`store`] writes.
@@ -74,7 +77,7 @@ async fn volatile_ttl_keeps_short_lived_keys_that_clients_read() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_policy_is_reported_and_evicts_only_its_keys() {
     for policy in
-        ["volatile-ttl", "volatile-lru", "volatile-random", "allkeys-random", "noeviction"]
+        ["volatile-ttl", "volatile-lru", "volatile-random", "volatile-lfu", "allkeys-random"]
     {
         let (cluster, mut client) = start_cache(1, policy).await;
         assert_eq!(info_field(&mut client, "maxmemory_policy").await.unwrap(), policy);
@@ -82,10 +85,6 @@ async fn every_policy_is_reported_and_evicts_only_its_keys() {
         store(&mut client, "permanent", 0..90, "").await;
         let options = if policy == "allkeys-random" { "" } else { "EX 86400" };
         store(&mut client, "cache", 0..30, options).await;
-        if policy == "noeviction" {
-            assert!(used_bytes(&cluster, &mut client).await > LIMIT_BYTES);
-            continue;
-        }
         await_eviction(&cluster, &mut client).await;
         if policy.starts_with("volatile") {
             assert!(client.call("KEYS permanent*").await.unwrap().starts_with("*90 "), "{policy}");
@@ -105,4 +104,81 @@ async fn new_primary_evicts_by_last_write_and_its_own_reads() {
     await_eviction(&cluster, &mut client).await;
     client.expect(&[("EXISTS k0 k1 k22 k119", ":4"), ("EXISTS k2 k3 k21", ":0")]).await;
     verify(&cluster, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_with_nothing_to_evict_rejects_new_data_and_lets_workers_drain_it() {
+    for policy in ["noeviction", "volatile-lru"] {
+        let (cluster, mut client) = start_cache(1, policy).await;
+        assert_eq!(info_field(&mut client, "maxmemory_policy").await.unwrap(), policy);
+        client.expect(&[("RPUSH jobs a b", ":2"), ("SETRANGE large 2000000 x", ":2000001")]).await;
+        assert!(used_bytes(&cluster, &mut client).await > LIMIT_BYTES);
+        let reserve =
+            r#"EVAL "return redis.call('zadd', 'busy', 1, redis.call('lpop', 'jobs'))" 0"#;
+        client
+            .expect(&[
+                ("SET new 1", "-OOM command not allowed when used memory > 'maxmemory'."),
+                (r#"EVAL "redis.call('set', 'new', 1)" 0"#, "-OOM"),
+                (reserve, ":1"),
+            ])
+            .await;
+        let replies = client.pipeline(&["MULTI", "DEL jobs", "SET new 1", "EXEC"]).await;
+        assert!(replies[3].starts_with("-OOM"), "{replies:?}");
+        assert_eq!(cluster.put(0, "new", "1").await.status, 507);
+        client.expect(&[("LPOP jobs", "$1 b"), ("DEL large new", ":1")]).await;
+        await_eviction(&cluster, &mut client).await;
+        client.expect(&[("SET new 1", "+OK")]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lfu_keeps_frequently_read_keys_during_scan() {
+    let (cluster, mut client) = start_cache(1, "allkeys-lfu").await;
+    store(&mut client, "hot", 0..3, "").await;
+    for _ in 0..10 {
+        client.pipeline(&["GET hot0", r#"EVAL_RO "redis.call('get', 'hot1')" 0"#]).await;
+        cluster.get(0, "hot2").await;
+    }
+    for number in 0..150 {
+        client.expect(&[(&format!("GET once{number}"), "$-1")]).await;
+        store(&mut client, "once", number..number + 1, "").await;
+    }
+    await_eviction(&cluster, &mut client).await;
+    client
+        .expect(&[("EXISTS hot0 hot1 hot2", ":3"), ("OBJECT IDLETIME hot0", "-ERR An LFU")])
+        .await;
+    assert!(integer(&mut client, "OBJECT FREQ hot0").await > 1);
+}
+
+async fn integer(client: &mut RedisClient, command: &str) -> u64 {
+    client.call(command).await.unwrap()[1..].parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_time_grows_until_read_or_write_without_eviction() {
+    let (_cluster, mut client) = start_group(1).await;
+    client
+        .expect(&[("MSET idle 1 read 1 written 1", "+OK"), ("OBJECT FREQ idle", "-ERR An LFU")])
+        .await;
+    eventually("the keys are idle", async || {
+        integer(&mut client, "OBJECT IDLETIME idle").await >= 2
+    })
+    .await;
+    client.pipeline(&["GET read", "SET written 2"]).await;
+    for key in ["read", "written"] {
+        let seconds = integer(&mut client, &format!("OBJECT IDLETIME {key}")).await;
+        assert!(seconds < integer(&mut client, "OBJECT IDLETIME idle").await, "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn config_set_accepts_only_limit_and_policy_in_effect() {
+    let (_cluster, mut client) = start_cache(1, "allkeys-lru").await;
+    client
+        .expect(&[
+            ("CONFIG SET maxmemory 1010K maxmemory-policy ALLKEYS-LRU", "+OK"),
+            ("CONFIG SET maxmemory 1010kb", "-ERR CONFIG SET failed"),
+            ("CONFIG SET maxmemory-policy noeviction", "-ERR CONFIG SET failed"),
+        ])
+        .await;
 }
