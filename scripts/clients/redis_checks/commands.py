@@ -55,7 +55,7 @@ pfadd HLL TEXT+SECONDS|FIELD|; pfcount HLL HLL|; pfmerge HLL HLL+HLL|HLL|; getra
 set p4 TEXT; rpush p5 a
 copy KEY r1|r2|s1 replace|db+1|db+0+replace|db+16|x|; move KEY 0|1|15|16|x; randomkey
 swapdb 0|1|15|16|x 0|1|1; dump KEY; restore r1|KEY 0|MILLIS|-1|x TEXT replace|absttl|idletime+INT|freq+INT|x|
-object encoding|refcount KEY; memory usage KEY samples+0|samples+-1|x||
+object encoding|refcount|idletime|freq KEY; memory usage KEY samples+0|samples+-1|x||
 rpush q1 DIGIT DIGIT; sadd q2 DIGIT DIGIT; zadd q3 SCORE DIGIT; mset w1|w2|w3 FLOAT w10|w25 DIGIT; hset o1|o2 f DIGIT
 sort SORTED alpha|by+w*|by+o*->f| desc|asc| limit+INDEX+INDEX| get+#+get+w*|get+o*->f|get+x| store+r2|x|||
 sort_ro q1|q3|none by+nosort|by+w*| desc| limit+INDEX+INDEX| store+r2||||; sort LIST; sort LIST alpha store r1

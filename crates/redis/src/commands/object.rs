@@ -77,11 +77,19 @@ fn object(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<R
     }
 }
 
+/// Has Redis's whole text, because programs match it.
+fn not_tracked(cause: &str) -> Error {
+    Error::generic(format_args!(
+        "An LFU maxmemory policy is {cause} not tracked. Please note that when switching between \
+         policies at runtime LRU and LFU data will take some time to adjust."
+    ))
+}
+
 fn idle_time(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Reply> {
     let Some(record) = keyspace.get(key)? else { return Ok(Reply::Null) };
     match keyspace.store.idle_seconds(&keyspace.stored_key(key), &record) {
         Some(seconds) => Ok(Reply::Integer(seconds.cast_signed())),
-        None => Err(Error::generic("An LFU maxmemory policy is selected, idle time not tracked.")),
+        None => Err(not_tracked("selected, idle time")),
     }
 }
 
@@ -91,9 +99,7 @@ fn frequency(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Reply> {
     }
     match keyspace.store.frequency(&keyspace.stored_key(key)) {
         Some(count) => Ok(Reply::Integer(count.into())),
-        None => Err(Error::generic(
-            "An LFU maxmemory policy is not selected, access frequency not tracked.",
-        )),
+        None => Err(not_tracked("not selected, access frequency")),
     }
 }
 

@@ -30,6 +30,6 @@ impl Keyspace<'_> {
         }
         let _only_large_read = resources.large_read.lock();
         self.allowance = resources.budget;
-        self.atomically(&mut work)
+        self.atomically(work)
     }
 }
