@@ -80,6 +80,7 @@ provide() {
             debian_program systemd-nspawn systemd-container && debian_program ip iproute2 &&
                 debian_program rsync rsync && debian_program ssh openssh-client
             ;;
+        sidekiq) install_debian ruby-sidekiq ruby-hiredis ;;
         postgresql) install_debian postgresql python3-venv ;;
         prometheus) has promtool || { update_debian_index && (find_prometheus); } ;;
         llvm-profdata) install_llvm_profdata ;;

@@ -1,5 +1,6 @@
 """Replica nodes with Redis listeners, and Redis itself."""
 
+import json
 import os
 import socket
 import subprocess
@@ -60,6 +61,11 @@ class Processes:
         for name in list(self.processes):
             self.kill(name)
         self.temporary.cleanup()
+
+    def memory_mib(self, name: str, field: str) -> float:
+        """Returns a field of the process's status, such as `VmRSS` or its peak `VmHWM`."""
+        words = Path(f"/proc/{self.processes[name].pid}/status").read_text().split()
+        return int(words[words.index(f"{field}:") + 1]) / 1024
 
     def await_listener(self, name: str, host: str, port: int) -> None:
         def is_up() -> bool:
@@ -143,3 +149,9 @@ class Cluster(Processes):
         """Sends a request that must succeed to the primary."""
         headers = {"authorization": f"Bearer {self.token}"} if self.token else {}
         return succeed(self.primary().port, method, f"/v1/{path}", body, headers).body
+
+    def verify(self) -> None:
+        """Fails unless all nodes have the same data."""
+        comparison = json.loads(self.rest("GET", "replication/verify?count=true"))
+        if not comparison["equal"]:
+            raise AssertionError(f"the nodes differ: {comparison}")

@@ -10,6 +10,7 @@
 #   pubsub        Celery, the Socket.IO adapter and Channels' Pub/Sub layer through a pause of the primary; needs npm
 #   rq            RQ, with 10 workers through a stall of the primary
 #   bullmq        BullMQ: every kind of job, and 10,000 jobs through a stall of the primary; needs npm
+#   job_queues    Sidekiq and BullMQ through a kill of the primary; needs npm, ruby-sidekiq and ruby-hiredis
 #   socketio_streams  20 Socket.IO servers with the adapter for streams, through a stall of the primary; needs npm
 #   soak          the clients of `scripts/chaos soak` through two failovers, and their checks on known-bad histories
 #   node          ioredis, node-redis, connect-redis, redlock and two rate limiters; needs npm
@@ -17,20 +18,25 @@
 #   java          Lettuce and Redisson through Sentinel; needs Java 17 and Maven
 #   exporter      redis_exporter during eviction; needs Go
 #   upgrade       a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
+#   collection_upgrade  the same from 0.3.0 or later, while a large sorted set, list and stream change
 #
 # The benchmark measures the replica's Redis listener and Redis 8.8; see scripts/bench-redis.
 
 services=(replica coordinator)
 all_parts=(python differential operations frameworks queues pubsub rq bullmq socketio_streams soak node go java exporter
-    ${OTHER_VERSION_BIN:+upgrade})
+    job_queues ${OTHER_VERSION_BIN:+upgrade})
+extra_parts=(collection_upgrade)
 short_parts=("${all_parts[@]}")
 
 ci_steps() {
     # Beside other steps, its primary could lose the lease.
     step default redis-client "programs openssl clients:redis:differential" \
         "The Redis listener with redis-py, and next to Redis" scripts/test-suite redis --only python,differential --short
-    step full redis "programs go npm java openssl" "All Redis clients and frameworks, and the import" scripts/test-suite redis
+    step full redis "programs go npm java openssl sidekiq" "All Redis clients and frameworks, and the import" \
+        scripts/test-suite redis
 }
+
+has_sidekiq() { ruby -r sidekiq -r hiredis -e "" 2>/dev/null; }
 
 install_tool() {
     install_python_packages "$tools/python" redis==8.2.1 || return
@@ -46,6 +52,7 @@ install_tool() {
             ;;
         rq) install_python_packages "$tools/rq" redis==8.2.1 rq==3.1.0 ;;
         bullmq) install_node_packages "$tools/bullmq" bullmq@6.9.0 ioredis@6.2.0 ;;
+        job_queues) has_sidekiq && install_tool bullmq ;;
         socketio_streams) install_node_packages "$tools/socketio_streams" @socket.io/redis-streams-adapter@0.3.1 \
             ioredis@6.2.0 socket.io@4.8.4 socket.io-client@4.8.4 ;;
         go) go build -C "$suite/go" -o "$tools/go-redis" . ;;
@@ -68,6 +75,7 @@ run_part() {
 benchmark() {
     local needed=python
     [[ "$*" == *--only* && "$*" != *bullmq* ]] || needed=bullmq
+    [[ "$*" != *sidekiq* ]] || has_sidekiq || die "cannot load Sidekiq; install ruby-sidekiq and ruby-hiredis"
     "$root/scripts/test-suite" redis --only "$needed" --install >&2
     find_redis_server || die "cannot install Redis"
     [[ " $* " == *" --help "* ]] || build
