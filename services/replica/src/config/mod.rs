@@ -142,8 +142,8 @@ pub(crate) struct Store {
     /// Total size, in bytes, to which connected replicas and readers of changes and snapshots may
     /// pin the log. A slower reader needs a snapshot.
     pub log_pinned_bytes: u64,
-    /// Limit on the memory of writes that wait for a quorum or for the engine, in bytes. Beyond it the
-    /// primary rejects writes.
+    /// Limit on the memory of writes that wait for a quorum or for the engine, in bytes. Beyond it,
+    /// writes wait, or are rejected without a quorum.
     pub max_tail_bytes: usize,
     /// Size of the engine's block cache, in bytes. A larger cache speeds up reads of many keys;
     /// other memory use hardly grows with the number of keys.
