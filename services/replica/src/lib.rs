@@ -288,6 +288,7 @@ fn assemble(
             promotion,
             survey,
             recent_reads: Arc::clone(&driver.recent_reads),
+            is_eviction_behind: false.into(),
             pause_status: Arc::clone(&driver.pause_status),
             sweep_due: Arc::clone(&driver.sweep_due),
             lease,
@@ -330,6 +331,8 @@ fn spawn_cleanup(context: &Context<Settings>, jobs: &Jobs, replica: &ReplicaHand
         && context.config.store.eviction_policy != config::EvictionPolicy::NoEviction
     {
         spawn_until_stop(context, "evict", eviction::run(replica.clone(), limit_bytes));
+        let pacing = replica::eviction_pacing::run(replica.clone(), limit_bytes);
+        spawn_until_stop(context, "pace_writes", pacing);
     }
     jobs.spawn("sweep", |job| replica::sweep::run(replica.clone(), job));
     jobs.spawn("compaction", |job| replica::compaction::run(replica.clone(), job));

@@ -64,6 +64,16 @@ pub(crate) enum DeletionStep {
 }
 
 impl Action {
+    /// Returns whether the action is known to add no data.
+    pub(crate) fn only_deletes(&self) -> bool {
+        match self {
+            Self::Apply(changes) | Self::Delete(changes, _) => {
+                changes.iter().all(|change| matches!(change, Change::Delete { .. }))
+            }
+            Self::Run(procedure) => procedure.only_deletes(),
+        }
+    }
+
     /// Returns the keys that the action may change.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let (changes, declared): (&[Change], &[Bytes]) = match self {
@@ -89,6 +99,11 @@ pub(crate) trait Procedure: fmt::Debug + Send + Sync {
 
     /// Returns the keys that it accesses, which select the hash slot.
     fn keys(&self) -> &[Bytes];
+
+    /// Returns whether it never adds data, and so need not wait for eviction.
+    fn only_deletes(&self) -> bool {
+        false
+    }
 
     fn placement(&self) -> Placement {
         Placement::OwnEntry

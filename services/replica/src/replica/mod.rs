@@ -6,6 +6,7 @@ pub(crate) mod collections;
 pub(crate) mod compaction;
 pub(crate) mod copy_limit;
 pub(crate) mod digest;
+pub(crate) mod eviction_pacing;
 pub(crate) mod feed_values;
 mod follower_spans;
 pub(crate) mod key_counts;
@@ -21,6 +22,7 @@ pub(crate) mod sweep;
 pub(crate) mod write_deadline;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
@@ -83,6 +85,8 @@ pub(crate) struct Shared {
     pub(crate) tail_cache: TailCache,
     pub(crate) read_limits: ReadLimits,
     pub(crate) recent_reads: Arc<RecentReads>,
+    /// See [`eviction_pacing`].
+    pub(crate) is_eviction_behind: AtomicBool,
     pub(crate) digests: DigestHistory,
     pub(crate) lag_history: LagHistory,
     /// The snapshots and slots that this node is receiving.
@@ -157,6 +161,9 @@ impl ReplicaHandle {
         deadline: impl Into<WriteDeadline>,
     ) -> Result<WriteReceipt, WriteError> {
         let deadline: WriteDeadline = deadline.into();
+        if self.is_eviction_behind() && !write.action.only_deletes() {
+            Box::pin(self.wait_for_eviction(deadline.at)).await;
+        }
         let ack = write.ack;
         let (responder, pending) = WriteResponder::new();
         self.submit(Proposal::Write(write, responder))?;

@@ -225,6 +225,10 @@ impl Procedure for Deletions {
         "SWEEP"
     }
 
+    fn only_deletes(&self) -> bool {
+        true
+    }
+
     /// Element records belong to no hash slot.
     fn keys(&self) -> &[Bytes] {
         &[]

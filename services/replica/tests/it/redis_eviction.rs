@@ -182,3 +182,16 @@ async fn config_set_accepts_only_limit_and_policy_in_effect() {
         ])
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fast_writer_of_collections_gets_no_error_and_cache_returns_to_limit() {
+    let (cluster, mut client) = start_cache(1, "allkeys-lru").await;
+    let script = "local item = string.rep(string.rep('x', 1000), 100) \
+                  return redis.call('rpush', KEYS[1], item, item)";
+    let commands =
+        Vec::from_iter((0..100).map(|number| format!(r#"EVAL "{script}" 1 list{number}"#)));
+    let replies = client.pipeline(&Vec::from_iter(commands.iter().map(String::as_str))).await;
+    assert_eq!(replies, [":2"; 100]);
+    await_eviction(&cluster, &mut client).await;
+    verify(&cluster, 0).await;
+}
