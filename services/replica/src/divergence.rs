@@ -190,13 +190,13 @@ impl DivergenceChecker {
     pub(crate) async fn run(self) {
         let mut last = LastActions::default();
         loop {
-            let mut signals = self.replica.shared.signals.clone();
+            let mut status = self.replica.shared.status.clone();
             if self.replica.view().quarantine.is_none() {
                 self.snapshots.discard().await;
             }
             tokio::select! {
                 () = self.check_requested.notified() => (),
-                quarantine = signals.wait_for(|signals| needs_check(signals.quarantine)) => if quarantine.is_err() { return },
+                quarantine = status.wait_for(|status| needs_check(status.quarantine)) => if quarantine.is_err() { return },
             }
             self.investigate(&mut last).await;
             tokio::time::sleep(RECHECK_INTERVAL).await;

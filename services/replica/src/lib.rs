@@ -241,7 +241,7 @@ fn assemble(
     handle: DriverHandle,
     members: &Members,
 ) -> Result<(ReplicaHandle, Option<LeaseTask>), StartError> {
-    let DriverHandle { inbox, writes, view, signals, lag_history, .. } = handle;
+    let DriverHandle { inbox, writes, view, signals, status, lag_history, .. } = handle;
     let forward = Forwarder::new(&context.node, &context.config.replication, &context.trust)?;
     let copies = CopyTracker::default();
     let features = driver.features.clone();
@@ -254,7 +254,7 @@ fn assemble(
     let disk = DiskHealth { progress: context.progress().clone(), space: driver.disk.clone() };
     let promotion =
         Promotion::new(members.clone(), inbox.clone(), view.clone(), clock, promotions, disk);
-    let (lease_task, lease) = LeaseTask::configured(context, &promotion, &view)?.unzip();
+    let (lease_task, lease) = LeaseTask::configured(context, &promotion, &view, &status)?.unzip();
     let retention_bytes = context.config.store.log_retention_bytes;
     let feeds = FeedDispatcher::new(driver.log.clone(), retention_bytes, &context.metrics);
     let replica = ReplicaHandle {
@@ -270,6 +270,7 @@ fn assemble(
             writes,
             view,
             signals,
+            status,
             log: driver.log.clone(),
             tail_cache: driver.tail_cache.clone(),
             digests: driver.digests.clone(),

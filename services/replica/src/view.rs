@@ -102,13 +102,12 @@ pub(crate) enum RoleState {
     },
 }
 
-/// The fields of a view that tasks wait on constantly. They have their own channel, because views
+/// The fields of a view that replication streams wait on. They have their own channel, because views
 /// change with every batch. A change is published after the view that contains it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ViewSignals {
     pub(crate) check_round: u64,
     pub(crate) awaited_index: Index,
-    pub(crate) quarantine: Option<Quarantine>,
 }
 
 impl ViewSignals {
@@ -117,7 +116,28 @@ impl ViewSignals {
             RoleState::Primary { check_round, awaited_index, .. } => (check_round, awaited_index),
             RoleState::Replica { .. } => (0, Index::ZERO),
         };
-        Self { check_round, awaited_index, quarantine: view.quarantine }
+        Self { check_round, awaited_index }
+    }
+}
+
+/// Like [`ViewSignals`], for the fields that no request changes. A background task that woke with each
+/// turn would make the runtime wake a second thread.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NodeStatus {
+    is_primary: bool,
+    is_following: bool,
+    has_fault: bool,
+    pub(crate) quarantine: Option<Quarantine>,
+}
+
+impl NodeStatus {
+    pub(crate) const fn of(view: &View) -> Self {
+        Self {
+            is_primary: matches!(view.role_state, RoleState::Primary { .. }),
+            is_following: matches!(view.role_state, RoleState::Replica { connected: true, .. }),
+            has_fault: view.fault.is_some(),
+            quarantine: view.quarantine,
+        }
     }
 }
 

@@ -72,7 +72,7 @@ use crate::store::engine::generations::Generations;
 use crate::store::engine::{DecodedEntry, Engine, EngineError};
 use crate::store::tail::Tail;
 use crate::time::GroupTime;
-use crate::view::{KeyStatistics, Quarantine, View, ViewSignals, position_at};
+use crate::view::{KeyStatistics, NodeStatus, Quarantine, View, ViewSignals, position_at};
 use crate::write::{AckOutcome, LogRejection};
 
 use self::core::Core;
@@ -191,6 +191,7 @@ pub(crate) struct Driver {
     resyncs: api::replica::Resyncs,
     published: watch::Sender<Arc<View>>,
     signals: watch::Sender<ViewSignals>,
+    status: watch::Sender<NodeStatus>,
 }
 
 /// The reason for an iteration.
@@ -640,10 +641,12 @@ impl Driver {
             key_statistics: self.key_statistics,
         };
         let signals = ViewSignals::of(&view);
+        let status = NodeStatus::of(&view);
         let visible = view.visible;
         let previous = self.published.send_replace(Arc::new(view));
         self.key_watchers.advance(previous.visible, visible, &self.tail);
         self.signals.send_if_modified(|current| std::mem::replace(current, signals) != signals);
+        self.status.send_if_modified(|current| std::mem::replace(current, status) != status);
     }
 
     /// Waits for WAL capacity. On a full disk a follower uses the WAL's reserve: it must append what

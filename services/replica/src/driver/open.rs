@@ -35,7 +35,7 @@ use crate::store::elements;
 use crate::store::engine::{DecodedEntry, Engine};
 use crate::store::tail::Tail;
 use crate::time::GroupTime;
-use crate::view::{Quarantine, View, ViewSignals};
+use crate::view::{NodeStatus, Quarantine, View, ViewSignals};
 
 /// The channels to a driver, and its other shared state.
 pub(crate) struct DriverHandle {
@@ -43,6 +43,7 @@ pub(crate) struct DriverHandle {
     pub(crate) writes: mpsc::Sender<Proposal>,
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) signals: watch::Receiver<ViewSignals>,
+    pub(crate) status: watch::Receiver<NodeStatus>,
     pub(crate) lag_history: LagHistory,
     /// This node was the primary when its previous process stopped.
     pub(crate) was_primary: bool,
@@ -158,6 +159,7 @@ pub(crate) fn open(
         resyncs: Default::default(),
         published: watch::Sender::new(Arc::new(View::empty(Arc::clone(&engine)))),
         signals: watch::Sender::default(),
+        status: watch::Sender::default(),
         pins: LogPins::new(clock.clone()),
         turn: Default::default(),
         put_counters: Default::default(),
@@ -185,8 +187,9 @@ pub(crate) fn open(
     driver.publish();
     let view = driver.published.subscribe();
     let signals = driver.signals.subscribe();
+    let status = driver.status.subscribe();
     let was_primary = state.hard_state.voted_for.is_some();
-    Ok((driver, DriverHandle { inbox, writes, view, signals, lag_history, was_primary }))
+    Ok((driver, DriverHandle { inbox, writes, view, signals, status, lag_history, was_primary }))
 }
 
 /// A state that is unreadable is replaced, and the driver checks its replacement.

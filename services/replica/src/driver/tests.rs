@@ -411,3 +411,15 @@ async fn write_cancelled_during_its_miss_has_no_effect() {
     node.retry().await;
     assert!(!node.has_appended("copy"));
 }
+
+#[tokio::test]
+async fn requests_wake_no_task_that_waits_for_status() {
+    let mut node = Node::start().await;
+    node.handle.status.mark_unchanged();
+    node.put("a", 1).await;
+    node.sync().await;
+    assert!(node.confirms_leadership().await);
+    assert!(!node.handle.status.has_changed().unwrap());
+    node.input(Input::Role(RoleChange::StepDown)).await;
+    assert!(node.handle.status.has_changed().unwrap());
+}

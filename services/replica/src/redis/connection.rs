@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::Duration;
 
 use api::auth::Role;
 use bytes::Bytes;
@@ -31,7 +31,7 @@ use super::subscriber::Subscriber;
 use super::throttle::Throttle;
 use super::topology::LocalEndpoint;
 use super::trace::{self, Tracer};
-use super::usage::UsageCache;
+use super::usage::{UsageCache, runs};
 use crate::config;
 
 /// The identity of a connection's client.
@@ -231,20 +231,20 @@ impl Connection {
             self.subscriber.unsubscribe(update);
         }
         self.client.throttle.charge_batch(&batch);
-        for name in batch.names() {
+        for (name, calls) in runs(batch.names()) {
             let command = self.usage.command(&self.client.server.usage, name);
-            command.calls.inc();
+            command.calls.add(u64::from(calls));
             self.client.entry.set_last_command(command.number);
         }
         Some(batch)
     }
 
-    /// Divides the time since `started` among `count` commands of `batch`, from the index `from` on.
-    fn count_time(&mut self, batch: &Batch, from: usize, count: usize, started: Instant) {
+    /// Divides `duration` among `count` commands of `batch`, from the index `from` on.
+    fn count_time(&mut self, batch: &Batch, from: usize, count: usize, duration: Duration) {
         let server = &self.client.server;
-        let share = (server.replica.shared.clock.now() - started) / count.max(1) as u32;
-        for name in batch.names().skip(from).take(count) {
-            self.usage.command(&server.usage, name).add_time(share);
+        let share = duration / count.max(1) as u32;
+        for (name, calls) in runs(batch.names().skip(from).take(count)) {
+            self.usage.command(&server.usage, name).add_time(share * calls);
         }
     }
 
@@ -476,8 +476,8 @@ impl wire::Protocol for Connection {
         if batch.kind() == Kind::BlockingRead {
             return Box::pin(self.start_read(batch)).await;
         }
-        let output = server.execute(&batch, from, promise, tracer).await;
-        self.count_time(&batch, from, output.count, started);
+        let (output, duration) = server.execute(&batch, from, promise, tracer, started).await;
+        self.count_time(&batch, from, output.count, duration);
         self.reply(PendingCommands { batch, from }, output)
     }
 

@@ -228,28 +228,30 @@ impl Server {
         self.is_primary(&view)
     }
 
-    /// Runs at least one command of `batch`, starting with that at the index `from`.
+    /// Runs at least one command of `batch`, starting with that at the index `from`. Also returns the
+    /// time since `started`.
     pub(super) async fn execute(
         self: &Arc<Self>,
         batch: &Arc<Batch>,
         from: usize,
         promise: &ReadPromise,
         tracer: &Tracer,
-    ) -> Output {
+        started: Instant,
+    ) -> (Output, Duration) {
+        let clock = &self.replica.shared.clock;
         if batch.kind() == Kind::Local && !batch.uses_channels() {
             let output = batch.answer(from, &Reply::Null);
             tracer.local_batch(batch, from, &output);
-            return output;
+            return (output, clock.now() - started);
         }
-        let clock = &self.replica.shared.clock;
         let span = tracer.start(batch, from);
-        let started = clock.now();
         let deadline = started + self.replica.shared.config.replication.wait_timeout();
         // The span borrows the future, which is too large to be copied for each command.
         let result = span.instrument(pin!(self.run(batch, from, promise, deadline))).await;
-        self.metrics.observe(batch.kind(), clock.now() - started);
+        let duration = clock.now() - started;
+        self.metrics.observe(batch.kind(), duration);
         trace::finish(span, &result);
-        result.unwrap_or_else(|error| batch.answer(from, &Reply::Error(error)))
+        (result.unwrap_or_else(|error| batch.answer(from, &Reply::Error(error))), duration)
     }
 
     pub(super) async fn run(

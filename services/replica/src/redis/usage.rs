@@ -94,3 +94,29 @@ impl UsageCache {
         self.commands.entry(key).or_insert_with(|| usage.command(name))
     }
 }
+
+/// Groups consecutive equal names, so that a pipeline updates the shared totals once per group.
+pub(super) fn runs(
+    names: impl Iterator<Item = &'static str>,
+) -> impl Iterator<Item = (&'static str, u32)> {
+    let mut names = names.peekable();
+    std::iter::from_fn(move || {
+        let name = names.next()?;
+        let mut count = 1;
+        while names.next_if_eq(&name).is_some() {
+            count += 1;
+        }
+        Some((name, count))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_count_consecutive_commands() {
+        let found: Vec<_> = runs(["get", "get", "set", "get"].into_iter()).collect();
+        assert_eq!(found, [("get", 2), ("set", 1), ("get", 1)]);
+    }
+}

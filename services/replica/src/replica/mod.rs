@@ -58,7 +58,7 @@ use crate::store::apply::DigestHistory;
 use crate::store::disk_space::DiskSpace;
 use crate::survey::Survey;
 use crate::time::GroupTime;
-use crate::view::{View, ViewSignals};
+use crate::view::{NodeStatus, View, ViewSignals};
 use crate::write::{
     AckOutcome, Outcome, PendingWrite, Write, WriteError, WriteReceipt, WriteResponder,
 };
@@ -81,6 +81,7 @@ pub(crate) struct Shared {
     pub(crate) writes: mpsc::Sender<Proposal>,
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) signals: watch::Receiver<ViewSignals>,
+    pub(crate) status: watch::Receiver<NodeStatus>,
     pub(crate) log: Log,
     pub(crate) tail_cache: TailCache,
     pub(crate) read_limits: ReadLimits,

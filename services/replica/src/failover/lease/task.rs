@@ -16,7 +16,7 @@ use super::{Lease, LeaseState, LeaseTiming};
 use crate::config::{Failover, Member, Settings};
 use crate::failover::promotion::{ElectionOutlook, Promotion};
 use crate::peer::is_refused;
-use crate::view::{RoleState, View};
+use crate::view::{NodeStatus, RoleState, View};
 
 /// Time limit of a promotion, after which other members may try.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,8 +53,13 @@ impl NodeState {
     }
 
     /// Resolves when the node is in another state.
-    async fn ended(self, mut views: watch::Receiver<Arc<View>>) {
-        if views.wait_for(|view| Self::of(view) != self).await.is_err() {
+    async fn ended(
+        self,
+        views: watch::Receiver<Arc<View>>,
+        mut status: watch::Receiver<NodeStatus>,
+    ) {
+        // The status has all fields that the state depends on, but the view may be newer.
+        if status.wait_for(|_| Self::of(&views.borrow()) != self).await.is_err() {
             // The driver has stopped, and the lease task is about to.
             std::future::pending::<()>().await;
         }
@@ -66,6 +71,7 @@ pub(crate) struct LeaseTask {
     others: Vec<Member>,
     promotion: Promotion,
     view: watch::Receiver<Arc<View>>,
+    status: watch::Receiver<NodeStatus>,
     clock: Clock,
     holder: LeaseHolder,
     /// The latest epoch that this task has observed.
@@ -87,6 +93,7 @@ impl LeaseTask {
         context: &Context<Settings>,
         promotion: &Promotion,
         view: &watch::Receiver<Arc<View>>,
+        status: &watch::Receiver<NodeStatus>,
     ) -> Result<Option<(Self, Lease)>, StartError> {
         let replication = &context.config.replication;
         // A follower is not a member: it must neither take the lease nor campaign.
@@ -115,6 +122,7 @@ impl LeaseTask {
             others: replication.others(&context.node),
             promotion: promotion.clone(),
             view: view.clone(),
+            status: status.clone(),
             clock: context.clock.clone(),
             epoch,
             no_primary_since: None,
@@ -175,7 +183,7 @@ impl LeaseTask {
             std::future::pending().await
         };
         tokio::select! {
-            () = node_state.ended(self.view.clone()) => (),
+            () = node_state.ended(self.view.clone(), self.status.clone()) => (),
             () = self.holder.renew_until_lost(&self.key), if must_renew => (),
             () = key_changed => (),
             () = check_epoch => (),
@@ -268,7 +276,7 @@ impl LeaseTask {
                 Err(error) => self.holder.publish_error(&error),
             },
             // A slow coordinator must not delay the search for a primary.
-            () = NodeState::Following.ended(self.view.clone()) => (),
+            () = NodeState::Following.ended(self.view.clone(), self.status.clone()) => (),
         }
         (None, self.key.timing.ttl)
     }
