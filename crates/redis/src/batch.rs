@@ -429,9 +429,12 @@ impl Batch {
                 }
                 keyspace.advance_time();
             }
-            keyspace.context = Arc::clone(&unit.context);
+            if !Arc::ptr_eq(&keyspace.context, &unit.context) {
+                keyspace.context = Arc::clone(&unit.context);
+            }
             let has_own_thread = keyspace.store.has_own_thread();
             keyspace.deadline = self.deadline(unit, keyspace.store, shared, now);
+            keyspace.is_time_checked = true;
             let may_move = !has_own_thread && unit.work.is_plain_read();
             keyspace.read_budget = if may_move { ReadBudget::SHORT } else { ReadBudget::Unlimited };
             let result = keyspace.within_memory(|keyspace| {

@@ -65,6 +65,8 @@ pub(crate) struct Keyspace<'a> {
     reported_time_us: Option<u64>,
     /// The end of the time of the current command or transaction.
     pub(crate) deadline: Option<Deadline>,
+    /// The batch or the hook of a script watches the time, so the next lookup reads no clock.
+    pub(crate) is_time_checked: bool,
     /// The keys and the timeout of the latest blocking command.
     pub(crate) wait: Option<Box<Wait>>,
     /// A command has changed a key for which a blocking command waits.
@@ -114,6 +116,7 @@ impl<'a> Keyspace<'a> {
             wall_ms,
             reported_time_us: None,
             deadline: None,
+            is_time_checked: false,
             counts_lookups: false,
             key_use: KeyUse::None,
             wait: None,
@@ -159,7 +162,9 @@ impl<'a> Keyspace<'a> {
 
     /// Returns the stored key, or `None` if no record can have this name.
     pub(crate) fn locate(&self, name: &[u8]) -> Result<Option<Bytes>> {
-        if !self.context.access.prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+        // `memcmp` can be slow on the dangling pointer of the empty prefix, which most tokens have.
+        let allows = |prefix: &Bytes| prefix.is_empty() || name.starts_with(prefix);
+        if !self.context.access.prefixes.iter().any(allows) {
             let key = excerpt(name);
             return Err(Error::fatal(format_args!(
                 "NOPERM the token has no prefix for the key '{key}'"
@@ -191,7 +196,9 @@ impl<'a> Keyspace<'a> {
     }
 
     pub(crate) fn get(&mut self, name: &[u8]) -> Result<Option<Record>> {
-        self.check_time()?;
+        if !std::mem::take(&mut self.is_time_checked) {
+            self.check_time()?;
+        }
         let Some(key) = self.locate(name)? else { return Ok(None) };
         // The record may have expired since the start of the batch.
         let record = self.newest_record(&key)?.filter(|record| record.is_live(self.now_ms));

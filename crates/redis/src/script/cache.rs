@@ -1,5 +1,6 @@
 //! The texts of the scripts that `EVALSHA` can run, by their SHA-1 hashes.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -17,10 +18,15 @@ pub(super) fn sha1(bytes: &[u8]) -> String {
 }
 
 /// Converts a client's hash into the spelling of [`sha1`].
-pub(super) fn normalize_hash(hash: &[u8]) -> String {
+pub(super) fn normalize_hash(hash: &[u8]) -> Cow<'_, str> {
     // One more byte is enough for an argument that is too long to match nothing.
     let len = hash.len().min(HASH_LEN + 1);
-    String::from_utf8_lossy(&hash[..len]).to_ascii_lowercase()
+    match str::from_utf8(&hash[..len]).unwrap_or_default() {
+        text if text.bytes().any(|byte| byte.is_ascii_uppercase()) => {
+            Cow::Owned(text.to_ascii_lowercase())
+        }
+        text => Cow::Borrowed(text),
+    }
 }
 
 #[derive(Default)]

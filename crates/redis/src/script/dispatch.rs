@@ -120,6 +120,7 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
             call.check_capacity(self.keyspace)?;
             self.has_written = effect.writes();
         }
+        self.keyspace.is_time_checked = true;
         self.keyspace.atomically(|keyspace| call.run(keyspace))
     }
 

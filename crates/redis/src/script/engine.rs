@@ -1,5 +1,6 @@
 //! Runs the script commands, with a node's interpreters and its cache of scripts.
 
+use std::borrow::Cow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +84,7 @@ impl ScriptEngine {
         let hash = if action.takes_hash() {
             normalize_hash(text_or_hash)
         } else {
-            self.load(&text, &keyspace.context)?
+            Cow::Owned(self.load(&text, &keyspace.context)?)
         };
         if source.declaration == Declaration::Writes {
             if is_read_only {

@@ -33,6 +33,7 @@ fn script_that_exceeds_its_time_changes_nothing() {
     let wide = "local t = {} for i = 1, 15 do t = {t, t, t, t} end";
     for endless in [
         "while true do end",
+        "while true do redis.pcall('get', 'a') end",
         "while true do pcall(function() while true do end end) end",
         "xpcall(function() while true do end end, function() while true do end end)",
         "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
@@ -202,6 +203,12 @@ fn conversion_of_long_reply_reads_clock_rarely() {
     let mut server = Server::with_clock(Duration::from_millis(1));
     server.send(&format!("rpush list {}", "item ".repeat(1000)));
     assert_eq!(server.eval("return #redis.call('lrange', 'list', 0, -1)"), ":1000");
+}
+
+#[test]
+fn calls_with_one_key_read_clock_rarely() {
+    let mut server = Server::with_clock(Duration::from_millis(1));
+    assert_eq!(server.eval("for i = 1, 300 do redis.call('get', 'a') end return 1"), ":1");
 }
 
 #[test]
