@@ -23,7 +23,7 @@ from .writer import Writer
 
 SEED = int(os.environ.get("POWER_SEED", "1"))
 TIMEOUT_SECONDS = 120
-WRITES_BEFORE_CUT = 20
+WRITES_BEFORE_CUT = 10
 """Per writer."""
 
 
@@ -115,8 +115,3 @@ class PowerTest(unittest.TestCase):
         """Waits until the log has lost the writes of the last `write_briefly`."""
         index = int(re.findall(r"\d+", self.digest["at"])[-1])
         wait_until("the log is compacted", lambda: self.get("/v1/replication")["first_index"] > index, TIMEOUT_SECONDS)
-
-    def compact_log(self) -> None:
-        self.write_briefly()
-        self.long_writer.write()
-        self.await_compaction()

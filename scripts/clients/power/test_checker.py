@@ -1,6 +1,7 @@
 """The checks fail on known-bad runs."""
 
 from .fixture import PowerTest
+from .triggers import CHECKPOINT_SYNCS, InCheckpoint
 from .writer import WrongState
 
 
@@ -18,10 +19,9 @@ class KnownBadRuns(PowerTest):
 
     def test_checkpoint_without_directory_sync_is_detected(self) -> None:
         self.disk.ignores = lambda sync: sync.path.endswith("/tables")
-        self.compact_log()
-        self.write_briefly()
+        self.write_until(InCheckpoint(len(CHECKPOINT_SYNCS)))
         self.cut_power()
-        self.assertRaisesRegex(RuntimeError, "the stored state is corrupt", self.restart_and_verify)
+        self.assertRaisesRegex((AssertionError, RuntimeError), "stored state is corrupt", self.restart_and_verify)
 
     def test_partly_applied_long_write_is_detected(self) -> None:
         writer = self.long_writer

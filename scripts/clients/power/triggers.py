@@ -3,7 +3,6 @@
 import re
 
 from .disk import Stop, Sync
-from .models import LONG_VALUES
 
 CHECKPOINT_THREADS = ("apply",)
 """Other threads make the same syncs for compactions."""
@@ -34,15 +33,22 @@ class InLongWrite:
     def __init__(self, values: int, stop: Stop) -> None:
         self.values = values
         self.stop = stop
+        self.tag = b""
         self.durable: set[bytes] = set()
 
     def __call__(self, sync: Sync) -> Stop | None:
         if sync.thread != "wal_writer":
             return None
-        values = set(self.durable)
-        for _, data in sync.inode.unsynced():
-            values.update(re.findall(rb"<long (\d+) ", data))
+        logged = b"".join(data for _, data in sync.inode.unsynced())
+        markers = re.findall(rb"<long (\d+) (\w{24})", logged)
+        if not markers:
+            return None
+        _, newest = markers[-1]
+        if newest != self.tag:
+            self.tag = newest
+            self.durable = set()
+        values = self.durable | {number for number, tag in markers if tag == newest}
         if self.durable and values != self.durable and len(values) >= self.values:
             return self.stop
-        self.durable = values if len(values) < LONG_VALUES else set()
+        self.durable = values
         return None
