@@ -59,7 +59,7 @@ struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
     /// Reads an unsigned LEB128 number.
-    #[inline]
+    #[inline(always)]
     fn number(&mut self) -> Option<u64> {
         const HAS_MORE: u8 = 0x80;
         let first = *self.0.split_off_first()?;
@@ -78,12 +78,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn size(&mut self) -> Option<usize> {
         self.number()?.try_into().ok()
     }
 
-    #[inline]
+    #[inline(always)]
     fn bytes(&mut self) -> Option<&'a [u8]> {
         let len = self.size()?;
         let (bytes, rest) = self.0.split_at_checked(len)?;
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
         Some(bytes)
     }
 
-    #[inline]
+    #[inline(always)]
     fn item(&mut self) -> Option<ItemRef<'a>> {
         let key = self.bytes()?;
         let value = self.bytes()?;
@@ -155,7 +155,7 @@ impl Page {
         self.stored.len()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn slot_at(&self, offset: usize) -> Result<Slot<'_>> {
         let mut reader = Reader(&self.stored[offset..]);
         let item = reader.item().ok_or_else(corrupt)?;
