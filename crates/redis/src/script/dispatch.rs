@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mlua::{Lua, MultiValue, Value};
+use mlua::{BString, Lua, MultiValue, Value};
 
 use super::limits::Limits;
 use super::values;
@@ -33,9 +33,11 @@ pub(super) struct Request {
     pub(super) resp: u8,
     /// Only the permissions are checked.
     pub(super) is_check: bool,
-    /// The number of words.
+    /// The first two words, if both are strings. `mlua` copies this type without creating a handle.
+    pub(super) leading: [Option<BString>; 2],
+    /// The number of other words.
     pub(super) count: usize,
-    /// The words. Many words come in one table, because there can be more than `mlua` has handles.
+    /// The other words. Many come in one table, because there can be more than `mlua` has handles.
     pub(super) values: MultiValue,
 }
 
@@ -74,9 +76,9 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
         &mut self,
         lua: &Lua,
         limits: &Arc<Limits>,
-        request: &Request,
+        mut request: Request,
     ) -> mlua::Result<(Value, bool)> {
-        let result = match words(request, self.keyspace.allowance.limit(MAX_REQUEST_BYTES))? {
+        let result = match words(&mut request, self.keyspace.allowance.limit(MAX_REQUEST_BYTES))? {
             Ok(words) if request.is_check => self.check_permissions(words),
             Ok(words) => self.run(words),
             Err(error) => Err(error),
@@ -160,16 +162,19 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
 }
 
 /// Copies the name and the arguments of a command. The inner error is the command's reply.
-fn words(request: &Request, max_bytes: usize) -> mlua::Result<Result<Vec<Bytes>>> {
-    let count = request.count;
+fn words(request: &mut Request, max_bytes: usize) -> mlua::Result<Result<Vec<Bytes>>> {
+    let leading = std::mem::take(&mut request.leading);
+    let count = leading.iter().flatten().count() + request.count;
     if count == 0 {
         let message = "Please specify at least one argument for this redis lib call";
         return Ok(Err(Error::generic(message)));
     }
     let mut words = Vec::with_capacity(count);
     let mut request_bytes = 0;
-    for index in 0..count {
-        let Some(word) = request.word(index)? else {
+    let leading = leading.into_iter().flatten().map(|word| Bytes::from(Vec::<u8>::from(word)));
+    let others = (0..request.count).map(|index| request.word(index));
+    for word in leading.map(|word| mlua::Result::Ok(Some(word))).chain(others) {
+        let Some(word) = word? else {
             let message = "Lua redis lib command arguments must be strings or integers";
             return Ok(Err(Error::generic(message)));
         };

@@ -140,11 +140,11 @@ impl Interpreter {
                 let arguments = self.input_table(run.arguments)?;
                 self.limits.adapt_hook(&self.lua)?;
                 let dispatch = without_memory_limit(&self.lua, || {
-                    scope.create_function_mut(|lua, (resp, is_check, count, values)| {
+                    scope.create_function_mut(|lua, (resp, is_check, count, name, key, values)| {
                         dispatcher.dispatch(
                             lua,
                             &self.limits,
-                            &Request { resp, is_check, count, values },
+                            Request { resp, is_check, leading: [name, key], count, values },
                         )
                     })
                 })?;

@@ -255,11 +255,14 @@ local function command_function(options)
   local raises, is_check = options.raises, options.is_check
   return function(...)
     local count = select("#", ...)
+    local name, key = ...
     local reply, is_error
-    if count <= MAX_DIRECT_WORDS then
-      reply, is_error = dispatch(resp, is_check, count, ...)
+    if count > MAX_DIRECT_WORDS then
+      reply, is_error = dispatch(resp, is_check, count, nil, nil, { ... })
+    elseif type(name) == "string" and type(key) == "string" then
+      reply, is_error = dispatch(resp, is_check, count - 2, ...)
     else
-      reply, is_error = dispatch(resp, is_check, count, { ... })
+      reply, is_error = dispatch(resp, is_check, count, nil, nil, ...)
     end
     if is_error and raises then error(reply) end
     return reply

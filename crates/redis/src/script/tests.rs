@@ -212,6 +212,18 @@ fn calls_with_one_key_read_clock_rarely() {
 }
 
 #[test]
+fn words_are_converted_alike_in_every_position() {
+    let mut server = untimed_server();
+    let number = "redis.call('set', 2^53, 2^53) return redis.call('get', '9007199254740992')";
+    assert_eq!(server.eval(number), "$16 9007199254740992");
+    assert_eq!(server.eval("return redis.call('ping')"), "+PONG");
+    for words in ["nil", "{}", "'get', nil", "'get', {}", "'get', 'a', nil", "'set', 'a', {1}"] {
+        assert_fails(&mut server, &format!("redis.call({words})"), "must be strings or integers");
+    }
+    assert_fails(&mut server, "redis.call()", "at least one argument");
+}
+
+#[test]
 fn memory_limit_holds_after_inputs_of_any_size() {
     let mut server = untimed_server();
     let greedy = "local s = ARGV[1] while #s < 2^27 do s = s .. s end";
