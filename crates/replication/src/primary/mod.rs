@@ -387,11 +387,17 @@ impl Primary {
 
     /// Like [`Self::take_effects`], but the [unlogged entries](Self::unlogged) stay for a later log
     /// write. The primary must be [open](Self::is_open).
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn take_effects_except_append(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
     }
 
     /// Returns the appended entries that are in no log write yet.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     #[must_use]
     pub fn unlogged(&self) -> &[Entry] {
         &self.unlogged
@@ -399,6 +405,9 @@ impl Primary {
 
     /// Takes the oldest unlogged entry as a log write of its own. The primary must be
     /// [open](Self::is_open).
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
     pub fn take_first_unlogged(&mut self) -> Option<(IoToken, Entry)> {
         let index = self.unlogged.first()?.position.index;
         Some((self.tokens.next(index), self.unlogged.remove(0)))
