@@ -41,10 +41,13 @@ impl EditState {
 impl Driver {
     /// Encodes the entry that follows the tail.
     pub(super) fn encode_command(&self, command: &mut Command, annotation: &Annotation) -> Bytes {
+        // An open turn can outlast the engine. A corrupt one skips entries, so its pages are outdated.
+        let has_current_pages = self.effective_quarantine().is_none() && !self.is_unrecoverable;
         // On a full disk, the manifest may be unable to record the format.
         if let Command::Write { changes } = command
             && changes.iter().any(|change| is_page_key(key_of(change)))
             && size_of_changes(changes) <= MAX_EDITED_WRITE_BYTES
+            && has_current_pages
             && !self.disk.is_low()
             && self.features.allows_edits()
         {

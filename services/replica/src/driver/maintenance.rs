@@ -59,7 +59,7 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    /// `persisted` is the applied index, because opening the engine syncs it.
+    /// `persisted` is the applied index before the replay, because opening the engine syncs it.
     pub(super) fn new(
         head: Index,
         persisted: Index,

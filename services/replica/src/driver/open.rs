@@ -63,6 +63,8 @@ pub(crate) fn open(
     let (log, generations, engine) = open_stores(&config, !is_alone)?;
     let applied = engine.applied();
     let state = reconcile(&log, &applied, if can_resync { Role::Replica } else { Role::Primary })?;
+    // The replay may apply entries, which the log must keep until the next checkpoint.
+    let persisted = applied.head.index();
     let (mut recovered, tail) = replay(&log, &engine, &state)?;
     let applied = engine.applied();
     let history = applied.history.or_else(|| tail.head_at(Index(1)).map(|head| head.hash));
@@ -134,7 +136,7 @@ pub(crate) fn open(
         roles: Default::default(),
         maintenance: Maintenance::new(
             core.head().index(),
-            applied,
+            persisted,
             &log,
             growth,
             lag_history.clone(),

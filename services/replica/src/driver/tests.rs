@@ -5,7 +5,7 @@ use std::sync::mpsc::SyncSender;
 
 use bytes::Bytes;
 use chassis::clock::Clock;
-use replication::command::{Change, Space};
+use replication::command::{Change, Command, Space};
 use replication::{AckLevel, MemberId, Position};
 use storage::Durable;
 use telemetry::metrics::Registry;
@@ -21,9 +21,13 @@ use super::{
 };
 use crate::config::Settings;
 use crate::data_dir::DataDir;
+use crate::log;
+use crate::log::annotation::Annotation;
+use crate::log::edits::tests::{FIXTURE, NEW, OLD, PAGE, put};
 use crate::pubsub::Bus;
 use crate::store::apply::ApplyTask;
 use crate::store::engine::memory::Memory;
+use crate::view::Quarantine;
 use crate::write::{
     AckOutcome, Action, Condition, Effects, LogRejection, PendingWrite, Procedure, State, Write,
     WriteError, WriteResponder,
@@ -65,16 +69,20 @@ fn is_evaluated(write: &PendingWrite) -> bool {
     write.accepted.get().is_some()
 }
 
+fn open_driver(dir: &TempDir) -> (Driver, DriverHandle) {
+    let mut config = Settings::default();
+    config.base.data_dir = dir.path().to_owned();
+    let mut data_dir = DataDir::load(&config).unwrap();
+    let bus = Bus::new(config.redis.event_flags(), &Registry::default());
+    let name = config.base.node.clone();
+
+    super::open(Arc::new(config), name, Clock::manual(1_000), bus, &mut data_dir).unwrap()
+}
+
 impl Node {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut config = Settings::default();
-        config.base.data_dir = dir.path().to_owned();
-        let mut data_dir = DataDir::load(&config).unwrap();
-        let bus = Bus::new(config.redis.event_flags(), &Registry::default());
-        let name = config.base.node.clone();
-        let (mut driver, handle) =
-            super::open(Arc::new(config), name, Clock::manual(1_000), bus, &mut data_dir).unwrap();
+        let (mut driver, handle) = open_driver(&dir);
         let durable = watch::Sender::new(Durable::default());
         driver.durable = durable.subscribe();
         let mut node = Self { driver, handle, durable, _dir: dir };
@@ -422,4 +430,41 @@ async fn requests_wake_no_task_that_waits_for_status() {
     assert!(!node.handle.status.has_changed().unwrap());
     node.input(Input::Role(RoleChange::StepDown)).await;
     assert!(node.handle.status.has_changed().unwrap());
+}
+
+#[tokio::test]
+async fn pages_of_corrupt_engine_are_not_edited() {
+    let mut node = Node::start().await;
+    node.driver.append_changes(vec![put(PAGE, OLD)]).unwrap();
+    let logs_edit = |driver: &Driver| {
+        let mut command = Command::Write { changes: vec![put(PAGE, NEW)] };
+        let annotation = Annotation { unix_ms: 0, deletion: None };
+        driver.encode_command(&mut command, &annotation) != annotation.encode_after(&command)
+    };
+    assert!(logs_edit(&node.driver));
+    node.driver.start_quarantine(Quarantine::Corrupt(node.driver.applied));
+    assert!(!logs_edit(&node.driver));
+    node.driver.end_quarantine();
+    node.driver.mark_unrecoverable();
+    assert!(!logs_edit(&node.driver));
+}
+
+#[tokio::test]
+async fn entries_that_restart_applies_do_not_count_as_persisted() {
+    let Node { driver, handle, _dir: dir, .. } = Node::start().await;
+    let checkpoint = driver.applied;
+    let epoch = driver.core.epoch();
+    let large = Command::Write { changes: vec![put(PAGE, OLD), change("large", 9 << 20)] };
+    let whole = driver.logged.extend(epoch, large.encode());
+    let edit = whole.head().extend(epoch, Bytes::from_static(FIXTURE));
+    let last = edit.position.index;
+    let writes = vec![log::append(&[whole, edit]), log::hard_state(epoch, last, true)];
+    let token = driver.log.wal().submit(writes).unwrap();
+    driver.log.wal().wait_durable(token).await.unwrap();
+    drop(handle);
+    drop(driver);
+
+    let (driver, _handle) = open_driver(&dir);
+    assert_eq!(driver.applied, last);
+    assert_eq!(driver.maintenance.persisted, checkpoint);
 }
