@@ -158,7 +158,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let generations = driver.generations.clone();
     let was_primary = handle.was_primary;
     let members = Members::new(&context.config.replication, &context.node, connector.clone())?;
-    let members = members.with_profile(handle.view.clone());
+    let members = members.with_profile(handle.view.clone(), driver.features.clone());
     let (replica, lease_task) = assemble(&context, &driver, handle, &members)?;
     let Shared { view, inbox, survey, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);

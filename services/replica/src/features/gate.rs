@@ -108,6 +108,14 @@ impl FeatureGate {
         self.peers().reported_rounds_without_parts = FOLLOWER_ROUNDS;
     }
 
+    /// Records that `node` has such a follower. If `node` follows this one, it counts as this node's own.
+    pub(crate) fn observe_follower_behind(&self, node: &str) {
+        let mut peers = self.peers();
+        if !peers.members.contains_key(node) {
+            peers.rounds_without_parts = FOLLOWER_ROUNDS;
+        }
+    }
+
     pub(crate) fn record_withheld(&self, index: Index) {
         self.0.withheld.fetch_max(index.0, Relaxed);
     }
@@ -119,6 +127,10 @@ impl FeatureGate {
     /// Returns whether this node has held element records.
     pub(crate) fn is_in_use(&self) -> bool {
         self.0.marker.is_set()
+    }
+
+    pub(crate) fn min_release(&self) -> Option<&'static str> {
+        self.0.marker.min_release()
     }
 
     /// Returns whether a peer with `level` must not receive this node's log or state.
@@ -234,6 +246,7 @@ mod tests {
         assert!(!gate.allows_edits());
         gate.observe("c", NEW);
         gate.learn_follower_before_0_4();
+        gate.observe_follower_behind("b");
         for _ in 0..FOLLOWER_ROUNDS {
             assert!(!gate.allows_edits() && !gate.has_own_follower_before_0_4());
             gate.end_round();

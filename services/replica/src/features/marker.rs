@@ -34,6 +34,14 @@ impl ElementMarker {
         self.0.is_set.load(SeqCst)
     }
 
+    /// Returns the oldest release that opens the directory, unless every release does.
+    pub(super) fn min_release(&self) -> Option<&'static str> {
+        if self.0.requires_0_4.load(SeqCst) {
+            return Some("0.4.0");
+        }
+        self.is_set().then_some("0.3.0")
+    }
+
     /// Sets the marker. The first call blocks on the disk. If the write fails, as on a full disk, the
     /// next update of the manifest repeats it.
     pub(crate) fn set(&self) {

@@ -57,6 +57,9 @@ pub(crate) struct Profile {
     /// The configured members. A non-member follower does not list itself.
     pub(crate) members: BTreeSet<String>,
     pub(crate) log: LogSummary,
+    /// A node with a release before 0.4.0 has recently followed the sender, or one of its followers.
+    #[serde(default)]
+    pub(crate) has_follower_before_0_4: bool,
 }
 
 /// The role that a node's configuration assigns to it.
@@ -121,8 +124,6 @@ pub(crate) struct Report {
     /// The non-member followers with such a release that have recently contacted the node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) outdated_followers: Vec<String>,
-    /// A non-member follower with a release before 0.4.0 has recently contacted the node.
-    pub(crate) has_follower_before_0_4: bool,
 }
 
 /// Outcome of a survey request to one member.

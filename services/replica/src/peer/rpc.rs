@@ -22,6 +22,7 @@ use super::pause::retry_after_pause;
 use super::report::{LogSummary, Profile, Report};
 use super::{HANDSHAKE_TIMEOUT, Process};
 use crate::config::{Member, Replication};
+use crate::features::FeatureGate;
 use crate::forward::http_client;
 use crate::view::View;
 
@@ -136,6 +137,7 @@ pub(crate) struct Members {
     process: Process,
     /// Source of the profile that accompanies each request.
     view: Option<watch::Receiver<Arc<View>>>,
+    features: Option<FeatureGate>,
 }
 
 impl Members {
@@ -165,12 +167,17 @@ impl Members {
             is_member: !replication.follows(),
             process: connector.process,
             view: None,
+            features: None,
         })
     }
 
     /// Sends this node's profile with every request.
-    pub(crate) fn with_profile(self, view: watch::Receiver<Arc<View>>) -> Self {
-        Self { view: Some(view), ..self }
+    pub(crate) fn with_profile(
+        self,
+        view: watch::Receiver<Arc<View>>,
+        features: FeatureGate,
+    ) -> Self {
+        Self { view: Some(view), features: Some(features), ..self }
     }
 
     /// Returns a client that sends no profile, so the recipient does not verify the sender.
@@ -185,7 +192,14 @@ impl Members {
         if self.is_member {
             members.insert(self.node.clone());
         }
-        Profile { process: self.process.clone(), members, log: LogSummary::of(view) }
+        let has_follower_before_0_4 =
+            self.features.as_ref().is_some_and(FeatureGate::has_own_follower_before_0_4);
+        Profile {
+            process: self.process.clone(),
+            members,
+            log: LogSummary::of(view),
+            has_follower_before_0_4,
+        }
     }
 
     /// Returns whether the group elects its primary.

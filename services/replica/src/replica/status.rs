@@ -33,8 +33,9 @@ pub(crate) struct ReplicationStatusResponse {
     /// they are upgraded, Redis collections are limited to 1 MiB and streams are unavailable.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     outdated_nodes: Vec<String>,
-    /// The oldest release that can join the group or open this node's data directory. It is `0.3.0` once
-    /// the store has held a large Redis collection or a stream, and omitted before.
+    /// The oldest release that can open this node's data directory. It is `0.3.0` once the store has held a
+    /// large Redis collection or a stream, and omitted before. It is `0.4.0` once the node has logged a
+    /// page edit or a write of more than 13 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     min_release: Option<&'static str>,
     /// Pub/Sub of the node's Redis clients; omitted without a Redis listener.
@@ -52,7 +53,7 @@ impl ReplicaHandle {
             cluster_id: self.view().cluster_id(),
             warnings: self.shared.survey.warnings(),
             outdated_nodes: self.shared.features.outdated_nodes(),
-            min_release: self.shared.features.is_in_use().then_some("0.3.0"),
+            min_release: self.shared.features.min_release(),
             pubsub: self.shared.config.redis.has_listener().then(|| self.shared.bus.status()),
             copies: self.shared.survey.copies().into(),
         }

@@ -248,7 +248,6 @@ impl Survey {
             copies: Vec::new(),
             member_levels: self.shared.features.member_levels(),
             outdated_followers: self.shared.features.own_outdated_followers(),
-            has_follower_before_0_4: self.shared.features.has_own_follower_before_0_4(),
         }
     }
 }

@@ -17,7 +17,7 @@ impl Survey {
             Reply::Report(report) => {
                 features.observe(name, report.profile.process.level);
                 features.learn(&report.member_levels);
-                if report.has_follower_before_0_4 {
+                if report.profile.has_follower_before_0_4 {
                     features.learn_follower_before_0_4();
                 }
             }
@@ -29,9 +29,13 @@ impl Survey {
     /// Records the release of a request's sender. Returns the reason to reject it, which the sender
     /// logs and shows as its fault.
     pub(super) fn release_rejection(&self, request: &MemberRequest) -> Option<String> {
-        let level = request.sender.as_ref()?.process.level;
+        let sender = request.sender.as_ref()?;
+        let level = sender.process.level;
         let features = &self.shared.features;
         features.observe(&request.from, level);
+        if sender.has_follower_before_0_4 {
+            features.observe_follower_behind(&request.from);
+        }
         let node = &self.shared.members.node;
         let from = &request.from;
         features.excludes(level).then(|| {

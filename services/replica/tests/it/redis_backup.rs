@@ -202,7 +202,7 @@ async fn forced_cluster_keeps_collections_and_sweeps() {
         cluster.kill(node).await;
     }
     cluster.run_forced(0).await.unwrap();
-    assert_eq!(cluster.status(0).await["min_release"], "0.3.0");
+    assert_eq!(cluster.status(0).await["min_release"], "0.4.0");
     cluster.kill(0).await;
     let alone = |config: &mut replica::Config| config.replication.members.truncate(1);
     cluster.run_with(0, alone).await.unwrap();

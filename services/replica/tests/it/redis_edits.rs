@@ -2,16 +2,22 @@
 
 use std::path::Path;
 
+use bytes::BytesMut;
 use fjall::{Database, KeyspaceCreateOptions, PersistMode};
+use futures_util::{StreamExt as _, stream};
 use redis::elements::CollectionId;
+use replication::handshake::Hello;
+use replication::wire::{self, FromPrimary, FromReplica};
+use replication::{Epoch, Head, Index};
+use serde_json::json;
 use storage::data_dir::Manifest;
 use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
 use crate::redis_large::{contents, fill, fill_all, lead, start_group, verify};
-use crate::support::replace_dir;
+use crate::support::{http, replace_dir, send};
 
-fn has_logged_edits(cluster: &Cluster, node: usize) -> bool {
+pub(crate) fn has_logged_edits(cluster: &Cluster, node: usize) -> bool {
     Manifest::load(&cluster.dir(node)).unwrap().unwrap().requires_release_0_4()
 }
 
@@ -110,8 +116,75 @@ async fn pages_are_edited_only_after_last_member_is_upgraded() {
     let mut client = lead(&cluster, 0).await;
     fill(&mut client, "ZADD", "zset", 0..450).await;
     assert!(!has_logged_edits(&cluster, 0));
+    assert_eq!(cluster.status(0).await["min_release"], "0.3.0");
     cluster.run(2).await;
     assert_eq!(cluster.put(0, "joined?ack=all", "1").await.status, 200);
     client.expect(&[("ZADD zset 1 last", ":1")]).await;
     assert!(has_logged_edits(&cluster, 0));
+    assert_eq!(cluster.status(0).await["min_release"], "0.4.0");
+}
+
+/// Follows `node` as an empty node of release 0.3.0. Returns the messages besides entries up to the first
+/// heartbeat, or `None` if the stream ends before it.
+async fn follow_as_release_0_3(cluster: &Cluster, node: usize) -> Option<Vec<FromPrimary>> {
+    let group = cluster.config(node).replication.group;
+    let head = Head::genesis(&group);
+    let hello = Hello {
+        group,
+        member: "late".to_owned(),
+        epoch: Epoch(0),
+        birth: None,
+        head,
+        base: Index::ZERO,
+        commit: Index::ZERO,
+    };
+    let frame = wire::encode(&FromReplica::Follow(hello));
+    let body = stream::iter([Ok::<_, std::io::Error>(frame)]).chain(stream::pending());
+    let request = http()
+        .post(format!("{}/peer/v1/stream", cluster.peer[node].url))
+        .header("x-quartet-process", r#"{"instance":1,"peer_url":"","level":2}"#)
+        .body(reqwest::Body::wrap_stream(body));
+    let mut response = request.send().await.ok()?;
+    let mut buffer = BytesMut::new();
+    let mut messages = Vec::new();
+    loop {
+        match wire::decode::<FromPrimary>(&mut buffer).unwrap() {
+            None => buffer.extend_from_slice(&response.chunk().await.ok().flatten()?),
+            Some(FromPrimary::Heartbeat { .. }) => return Some(messages),
+            Some(FromPrimary::Entries { entries, .. }) => {
+                assert!(entries.iter().all(|entry| entry.command[0] == 1), "0.3.0 reads format 1");
+            }
+            Some(message) => messages.push(message),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_follower_of_release_0_3_gets_snapshot_instead_of_edits() {
+    let (cluster, mut client) = start_group(1).await;
+    fill(&mut client, "ZADD", "zset", 0..450).await;
+    assert!(has_logged_edits(&cluster, 0));
+    let messages =
+        eventually("the follower catches up", async || follow_as_release_0_3(&cluster, 0).await)
+            .await;
+    assert!(messages.iter().any(|message| matches!(message, FromPrimary::SnapshotEnd { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn edits_wait_for_release_0_3_at_end_of_follower_chain() {
+    let (mut cluster, mut client) = start_group(1).await;
+    let first = cluster.follow(0).await;
+    let second = cluster.follow(first).await;
+    let url = format!("{}/peer/v1/ask", cluster.peer[0].url);
+    let group = cluster.config(0).replication.group;
+    let survey =
+        json!({ "group": group, "from": "test", "question": "standing", "wants_report": true });
+    eventually("the primary knows of the follower", async || {
+        follow_as_release_0_3(&cluster, second).await;
+        let reply = send(http().post(&url).json(&survey)).await.json();
+        reply["report"]["profile"]["has_follower_before_0_4"] == true
+    })
+    .await;
+    fill(&mut client, "ZADD", "zset", 0..450).await;
+    assert!(!has_logged_edits(&cluster, 0));
 }

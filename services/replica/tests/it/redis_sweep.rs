@@ -175,11 +175,14 @@ async fn resynced_member_has_all_elements_and_sweeps_as_primary() {
 
     cluster.run(2).await;
     fill_all(&mut client, 400..600).await;
+    // This edit reaches the member through its log.
+    cluster.converged().await;
+    fill(&mut client, "ZADD", "zset", 600..601).await;
     let expected = contents(&mut client).await;
     verify(&cluster, 0).await;
     let status = cluster.status(2).await;
     assert_eq!(status["resyncs"]["snapshot"], 1);
-    assert_eq!(status["min_release"], "0.3.0");
+    assert_eq!(status["min_release"], "0.4.0");
     let mut client = lead(&cluster, 2).await;
     assert_eq!(contents(&mut client).await, expected);
     client.expect(&[("FLUSHALL", "+OK")]).await;

@@ -91,4 +91,5 @@ async fn write_spans_entries_only_after_last_member_is_upgraded() {
     cluster.run(2).await;
     assert_eq!(cluster.put(0, "joined?ack=all", "1").await.status, 200);
     client.expect(&[(WRITE, ":1"), PRESENT]).await;
+    assert_eq!(cluster.status(0).await["min_release"], "0.4.0");
 }
