@@ -355,3 +355,19 @@ fn scan(
     }
     Ok(ScannedFrame { records: found, is_end: false })
 }
+
+#[cfg(test)]
+mod tests {
+    use replication::{Epoch, Head};
+
+    use super::*;
+    use crate::log::edits::tests::FIXTURE;
+
+    #[test]
+    fn entry_with_edits_exports_only_its_keys() {
+        let entry = Head::genesis("g").extend(Epoch(1), Bytes::from_static(FIXTURE));
+        let origin = Origin { tag: GroupTag::of("g"), skew: Skew::default() };
+        let found = changed(&entry, &SlotSet::ALL, origin).unwrap();
+        assert_eq!(found, Some(vec![(Bytes::from_static(b"ka"), None)]));
+    }
+}

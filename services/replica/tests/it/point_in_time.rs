@@ -13,6 +13,7 @@ use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
 use crate::redis_client::prepare_cluster;
+use crate::redis_edits::has_logged_edits;
 use crate::redis_large::{await_used_bytes_below, contents, fill, fill_all, lead, prepare_group};
 use crate::redis_spanning::{ABSENT, PRESENT, WRITE};
 use crate::slots::{move_slots, prepared, settled, start};
@@ -332,5 +333,30 @@ async fn write_that_spans_entries_is_restored_entirely_or_not_at_all() {
         archive.restore(&restored.dir(0), &target).unwrap();
         restored.launch().await;
         lead(&restored, 0).await.expect(&[expected, ("SET later 1", "+OK")]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn edits_of_pages_in_base_are_restored_up_to_target() {
+    let mut source = prepare_group(1).await;
+    source.launch().await;
+    let mut client = lead(&source, 0).await;
+    fill(&mut client, "ZADD", "zset", 0..150).await;
+    let mut archive = Archive::base(&source, 0).await;
+    assert!(!has_logged_edits(&source, 0));
+    let mut states = Vec::new();
+    for numbers in [150..450, 450..600] {
+        fill_all(&mut client, numbers).await;
+        assert!(has_logged_edits(&source, 0));
+        let until_ms = archive.sync(&source, 0).await.to_string();
+        states.push((until_ms, contents(&mut client).await));
+    }
+    for (until_ms, expected) in states {
+        let mut restored = prepare_group(1).await;
+        archive.restore(&restored.dir(0), &["--until-ms", &until_ms]).unwrap();
+        restored.launch().await;
+        let mut client = lead(&restored, 0).await;
+        assert_eq!(contents(&mut client).await, expected);
+        fill_all(&mut client, 600..750).await;
     }
 }

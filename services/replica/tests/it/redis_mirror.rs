@@ -7,6 +7,7 @@ use client::http::EventParser;
 use serde_json::{Value, json};
 
 use crate::cluster_fixture::Cluster;
+use crate::redis_edits::has_logged_edits;
 use crate::redis_large::{fill, lead, prepare_group, start_group};
 use crate::support::{http, send, send_until_ok};
 
@@ -112,6 +113,7 @@ async fn live_and_lagging_mirrors_pass_through_every_state() {
     }
 
     client.expect(&[("FLUSHALL", "+OK")]).await;
+    assert!(has_logged_edits(&cluster, 1));
     let mut lagging = Mirror::open(&cluster, 2, "0:0").await;
     for state in states {
         lagging.apply().await;

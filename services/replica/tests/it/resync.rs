@@ -9,6 +9,8 @@ use testkit::{Link, eventually};
 
 use crate::cluster_fixture::Cluster;
 use crate::redis_client::RedisClient;
+use crate::redis_edits::has_logged_edits;
+use crate::redis_large::fill_all;
 use crate::redis_spanning::WRITE;
 use crate::support::{http, metric, send, send_until_ok};
 
@@ -227,4 +229,29 @@ async fn resync_includes_write_that_spans_entries_during_transfer() {
     RedisClient::of_node(&cluster, 0).await.expect(&[(WRITE, ":1")]).await;
     cluster.set_dedicated_links(RECEIVER, Link::Open);
     finish(&cluster, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resync_includes_edits_of_pages_that_it_has_sent() {
+    let mut cluster = behind_compacted_log(|_| ()).await;
+    cluster.newer_settings = json!({ "redis": { "listen": ["127.0.0.1:0"] } });
+    cluster.kill(0).await;
+    cluster.run(0).await;
+    put(&cluster, 0, "first/0", 100).await;
+    let mut client = RedisClient::of_node(&cluster, 0).await;
+    fill_all(&mut client, 0..300).await;
+    cluster.dedicate_link(RECEIVER, 0, Link::Open).await;
+    cluster.run(RECEIVER).await;
+    // Pages precede the keys of users.
+    write_until_received(&cluster, 0, STATE_BYTES / 6).await;
+    cluster.set_dedicated_links(RECEIVER, Link::Cut);
+    fill_all(&mut client, 300..600).await;
+    assert!(has_logged_edits(&cluster, 0));
+    cluster.set_dedicated_links(RECEIVER, Link::Open);
+    fill_all(&mut client, 600..750).await;
+    finish(&cluster, 0).await;
+    // A wrong page would cause a second copy or a rebuild.
+    let received = received_bytes(&cluster).await;
+    assert!(received < 2 * STATE_BYTES, "received {received} bytes");
+    assert_eq!(cluster.status(RECEIVER).await["resyncs"]["rebuild"], 0);
 }
