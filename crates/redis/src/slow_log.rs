@@ -1,7 +1,7 @@
 //! The latest slow commands of a node, for `SLOWLOG`.
 //!
-//! **Invariant:** a command that the session runs itself is never logged, so no entry has the token of
-//! `AUTH` or `HELLO`.
+//! **Invariant:** no entry has a token or a password. `AUTH`, `HELLO` and the commands that the session
+//! rejects are never logged.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

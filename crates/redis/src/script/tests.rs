@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::test_server::Server;
+use crate::test_server::{Server, Tokens};
+use crate::{Protocol, Reply};
 
 /// Returns a server whose scripts never reach their time limit.
 fn untimed_server() -> Server {
@@ -240,5 +241,23 @@ fn script_that_moves_to_own_thread_takes_effect_once() {
         server.store.moves_long_writes = true;
         let script = format!("local n = redis.call('incr', 'n') {work} return n");
         assert_eq!(server.eval(&script), ":1", "{work}");
+    }
+}
+
+#[test]
+fn long_script_moves_to_own_thread_before_it_is_compiled() {
+    // Compiling would produce an error reply.
+    let invalid = "?".repeat(super::limits::MAX_CHUNK_BYTES + 1);
+    for words in [["eval", invalid.as_str(), "0"], ["script", "load", invalid.as_str()]] {
+        let mut server = untimed_server();
+        server.shared.resources.budget.budget_bytes = 256 << 20;
+        server.store.moves_long_writes = true;
+        let mut request = b"multi\r\nset a 1\r\n".to_vec();
+        Reply::Array(words.iter().map(Reply::text).collect()).encode(Protocol::Resp2, &mut request);
+        server.feed(&request);
+        server.input.extend_from_slice(b"exec\r\n");
+        let batch = server.session.next_batch(&mut server.input, &mut Tokens).unwrap();
+        let output = batch.run(0, &mut server.store, &server.shared);
+        assert!(output.has_long_write && output.count == 0, "{}", words[0]);
     }
 }

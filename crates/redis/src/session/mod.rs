@@ -72,6 +72,14 @@ pub trait Node {
         None
     }
 
+    /// Returns the wall clock, for `SLOWLOG`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    fn unix_ms(&self) -> u64 {
+        0
+    }
+
     /// Returns the measurements that this connection may see.
     fn statistics(&self) -> Statistics {
         Statistics::default()
@@ -383,9 +391,8 @@ impl Session {
             }
             _ => (),
         }
-        let arguments = Arguments::of_request(command.name, request);
         // An error of the command itself is its reply, and does not fail a transaction.
-        let reply = (command.run)(self, node, arguments).unwrap_or_else(Reply::Error);
+        let reply = self.run_timed(command, request, node).unwrap_or_else(Reply::Error);
         if command.in_multi == InMulti::Immediate {
             return Ok(Work::Reply(reply));
         }

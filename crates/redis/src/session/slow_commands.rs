@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::{Node, Session};
+use super::{LocalCommand, Node, Session};
 use crate::arguments::{Arguments, Keyword};
 use crate::deadline::not_busy;
 use crate::error::{Error, Result};
 use crate::number::integer;
 use crate::reply::Reply;
-use crate::slow_log::SlowLog;
+use crate::slow_log::{SlowCommand, SlowLog};
 
 const DEFAULT_ENTRIES: usize = 10;
 const HELP: &[&str] = &[
@@ -66,6 +66,31 @@ fn parse_count(count: &[u8]) -> Result<usize> {
 }
 
 impl Session {
+    /// Runs a local command, and logs it if it is slow.
+    pub(super) fn run_timed(
+        &mut self,
+        command: &LocalCommand,
+        request: &[Bytes],
+        node: &mut dyn Node,
+    ) -> Result<Reply> {
+        let started = node.shared().map(|shared| shared.resources.now());
+        // A command that fails can have a password, such as `CONFIG SET requirepass`.
+        let reply = (command.run)(self, node, Arguments::of_request(command.name, request))?;
+        let Some((shared, started)) = node.shared().zip(started) else { return Ok(reply) };
+        let duration = shared.resources.now() - started;
+        if shared.slow_log.is_slow(duration)
+            && self.is_authenticated
+            && self.transaction.is_none()
+            && !matches!(command.name, "auth" | "hello")
+        {
+            let words: Vec<&[u8]> = request.iter().map(|word| &word[..]).collect();
+            let slow = SlowCommand::new(&self.context, &words, node.unix_ms(), duration);
+            let address = node.own_client().map(|client| client.address).unwrap_or_default();
+            shared.slow_log.add(slow, &address, self.name.as_deref().unwrap_or_default());
+        }
+        Ok(reply)
+    }
+
     /// Returns whether `request`, which is for `command`, is `SCRIPT KILL` outside a transaction.
     pub(super) fn is_script_kill(&self, command: &str, request: &[Bytes]) -> bool {
         command == "script"

@@ -104,6 +104,10 @@ impl Node for Client {
         Some(&self.server.shared)
     }
 
+    fn unix_ms(&self) -> u64 {
+        self.server.replica.shared.clock.unix_ms()
+    }
+
     fn statistics(&self) -> Statistics {
         let mut statistics = self.server.statistics(&self.caller);
         statistics.port = Some(self.entry.local_address.port());

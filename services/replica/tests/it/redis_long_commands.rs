@@ -139,6 +139,20 @@ async fn assert_next_reply(client: &mut RedisClient, part: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_log_has_commands_without_keys_but_no_secret() {
+    let node = RedisNode::start_with(|_| ()).await;
+    let mut client = node.connect().await;
+    client.expect(&[("CONFIG SET slowlog-log-slower-than 0", "+OK")]).await;
+    client.expect(&[("SLOWLOG RESET", "+OK"), ("PING", "+PONG")]).await;
+    for request in ["AUTH secret", "HELLO 2 AUTH default secret", "CONFIG SET requirepass secret"] {
+        client.call(request).await.unwrap();
+    }
+    let log = client.call("SLOWLOG GET -1").await.unwrap();
+    assert!(log.starts_with("*2 ") && log.contains("PING") && log.contains("RESET"), "{log}");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn script_kill_and_slow_log_reach_only_own_token_unless_admin() {
     let tokens_file = tempfile::NamedTempFile::new().unwrap();
     let tokens = token_entry("app", "roles = ['read', 'write']")
@@ -160,7 +174,8 @@ async fn script_kill_and_slow_log_reach_only_own_token_unless_admin() {
     }
     client.expect(&[("AUTH other", "+OK"), ("EXISTS unseen", ":0")]).await;
     assert!(!client.call("SLOWLOG GET -1").await.unwrap().contains("EVAL"));
-    client.expect(&[("SLOWLOG RESET", "+OK"), ("AUTH root", "+OK"), ("SLOWLOG LEN", ":2")]).await;
+    // The two scripts remain, with `CONFIG SET`, the first `SLOWLOG LEN` and the reset itself.
+    client.expect(&[("SLOWLOG RESET", "+OK"), ("AUTH root", "+OK"), ("SLOWLOG LEN", ":5")]).await;
     let newest = app.call("SLOWLOG GET 1").await.unwrap();
     assert!(newest.starts_with("*1 *6 :") && newest.contains("*3 $7 EVAL_RO"), "{newest}");
     app.expect(&[("SLOWLOG GET -2", "-ERR count")]).await;
