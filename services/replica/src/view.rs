@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use replication::ack::Confirmed;
@@ -29,6 +30,8 @@ pub(crate) struct View {
     pub(crate) first: Index,
     /// The last locally durable entry, up to which readers may read.
     pub(crate) visible: Position,
+    /// See [`View::read_time_ms`]. The driver can lower it after it has published the view.
+    pub(crate) read_time_limit_ms: Arc<AtomicU64>,
     /// The log may lack entries that this member has acknowledged, so its promise counts toward no
     /// election majority.
     pub(crate) is_filling: bool,
@@ -205,6 +208,7 @@ impl View {
             first_hash: None,
             first: Index::ZERO,
             visible: Position::default(),
+            read_time_limit_ms: Arc::new(AtomicU64::new(u64::MAX)),
             is_filling: false,
             commit: Index::ZERO,
             epochs: Arc::default(),
@@ -223,6 +227,11 @@ impl View {
             resyncs: api::replica::Resyncs::default(),
             key_statistics: KeyStatistics::default(),
         }
+    }
+
+    /// Returns the group time for a read. It stands still if a write that this view lacks may extend a TTL.
+    pub(crate) fn read_time_ms(&self, now_ms: u64) -> u64 {
+        now_ms.min(self.read_time_limit_ms.load(Relaxed))
     }
 
     /// Returns the fault or, without one, the reason for a quarantine.

@@ -78,7 +78,9 @@ impl<'a> Appended<'a> {
 
 impl State for Appended<'_> {
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
-        Ok(self.driver.try_stored_record(key)?.filter(|record| record.is_live(self.now_ms)))
+        let live = self.driver.try_stored_record(key)?.filter(|record| record.is_live(self.now_ms));
+        self.driver.read_time.record_read(live.as_ref());
+        Ok(live)
     }
 
     fn has_expired(&mut self, key: &Bytes) -> Result<bool, EngineError> {
@@ -95,6 +97,10 @@ impl State for Appended<'_> {
     }
 
     fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64> {
+        // A discarded attempt must abort no transaction. It starts no watch either, because its reads fail.
+        if self.driver.misses.has_missed() {
+            return Arc::default();
+        }
         let counter = self.driver.put_counters.counter(key);
         // A client watches the key. A retry of its transaction would see the increment of this attempt.
         if Arc::strong_count(&counter) > 2 {

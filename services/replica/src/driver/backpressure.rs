@@ -66,7 +66,7 @@ impl Driver {
         drop(self.backpressure.status.take());
         let status = match cause {
             None => return,
-            Some(Cause::Parts) => PauseStatus::Active { now_ms: self.time.now_ms() },
+            Some(Cause::Parts) => PauseStatus::Active,
             Some(Cause::FullTail) => PauseStatus::Backlogged,
         };
         self.backpressure.status = Some(self.report_pause(status));

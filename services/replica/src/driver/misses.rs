@@ -45,7 +45,7 @@ impl Misses {
         Self { found: None, loaders, proposals: proposals.downgrade() }
     }
 
-    fn has_missed(&self) -> bool {
+    pub(super) fn has_missed(&self) -> bool {
         self.found.as_ref().is_some_and(|found| !found.is_empty())
     }
 
@@ -90,6 +90,7 @@ impl Misses {
 impl Driver {
     /// Starts to collect misses, if the write may be set aside once more.
     pub(super) fn start_attempt(&mut self, retries: Retries) {
+        self.read_time.start_write();
         let may_retry = retries.count < RETRIES_MAX
             && retries.deadline.is_none_or(|deadline| self.clock.now() < deadline)
             && Arc::strong_count(&self.misses.loaders) <= INBOX_MAX

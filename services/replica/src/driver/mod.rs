@@ -23,6 +23,7 @@ mod open;
 mod pause;
 mod primary;
 mod quarantine;
+mod read_time;
 mod replica;
 mod retention;
 mod roles;
@@ -137,6 +138,7 @@ pub(crate) struct Driver {
     backpressure: backpressure::Backpressure,
     misses: misses::Misses,
     pause: Pause,
+    read_time: read_time::ReadTime,
     pub(crate) pause_status: Arc<mutex::Mutex<PauseStatus>>,
     tail: Tail,
     turn: turn::Turn,
@@ -628,6 +630,7 @@ impl Driver {
             first_hash: self.tail.head_at(Index(1)).map(|head| head.hash),
             first: self.maintenance.first,
             visible: position_at(durable, &self.epochs),
+            read_time_limit_ms: self.read_time_limit(durable),
             is_filling: self.core.is_filling(),
             commit,
             epochs: Arc::clone(&self.epochs),

@@ -13,6 +13,7 @@ use super::edits::EditState;
 use super::maintenance::Maintenance;
 use super::misses::Misses;
 use super::primary::PrimaryState;
+use super::read_time::ReadTime;
 use super::retention::LogGrowth;
 use super::slots::{SlotTables, owned_slots};
 use super::wait_queues::WaitQueues;
@@ -145,6 +146,7 @@ pub(crate) fn open(
         reclamation: Default::default(),
         misses: Misses::new(&writes),
         pause: Default::default(),
+        read_time: ReadTime::new(),
         pause_status: Arc::default(),
         recent_reads: Arc::new(RecentReads::of_node(&config)),
         sweep_due: Arc::default(),

@@ -26,10 +26,8 @@ const PAUSE_MARGIN: Duration = Duration::from_secs(5);
 pub(crate) enum PauseStatus {
     #[default]
     Never,
-    /// The driver evaluates no proposal. The long write runs at the group time `now_ms`.
-    Active {
-        now_ms: u64,
-    },
+    /// The driver evaluates no proposal during a long write.
+    Active,
     /// The driver evaluates no proposal until its tail has shrunk.
     Backlogged,
     EndedAt(Instant),
@@ -119,9 +117,10 @@ impl Driver {
             visible: self.core.head().position,
             ..View::empty(Arc::clone(&self.engine))
         };
-        let guard = self.report_pause(PauseStatus::Active { now_ms });
+        let guard = self.report_pause(PauseStatus::Active);
         let (resume, write) = oneshot::channel();
         if request.send(Ok(PausedWrites { view, now_ms, resume })).is_ok() {
+            self.read_time.start_pause(now_ms);
             let deadline = self.clock.now() + self.config.redis.command_timeout() + PAUSE_MARGIN;
             self.pause = Pause::Waiting { write, deadline, _status: guard };
         }
@@ -140,6 +139,9 @@ impl Driver {
                 self.turn.may_span_entries = true;
                 self.propose(*write, self.time.now_ms())?;
                 self.turn.may_span_entries = false;
+                if self.has_unlogged_entries() {
+                    self.keep_paused_time();
+                }
             }
             other => self.pause = other,
         }

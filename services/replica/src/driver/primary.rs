@@ -220,7 +220,9 @@ impl Driver {
         }
         let mut depends_on = Index::ZERO;
         for (at, (key, condition)) in write.compares.iter().enumerate() {
-            let version = self.current(key, now_ms)?.map(|record| record.version);
+            let live = self.current(key, now_ms)?;
+            self.read_time.record_read(live.as_ref());
+            let version = live.map(|record| record.version);
             // A version from another group was committed before its slot moved here.
             let local = version.filter(|version| !slots::is_foreign(*version));
             depends_on = depends_on.max(local.unwrap_or_default().index);
@@ -343,6 +345,7 @@ impl Driver {
     ) -> Result<AcceptedWrite, WriteError> {
         let messages = self.take_messages(&mut effects)?;
         let Effects { changes, reply, deletion_step, .. } = effects;
+        let extended_expiry_ms = self.read_time.take_extended_expiry(&changes);
         if changes.is_empty() {
             // The reply may depend on any appended entry.
             let position = self.newest_position();
@@ -354,6 +357,9 @@ impl Driver {
             (None, Placement::OwnEntry) => self.append_changes(changes)?,
             (None, Placement::SharedEntry) => self.append_shared(changes)?,
         };
+        if let Some(expiry_ms) = extended_expiry_ms {
+            self.delay_expiry(expiry_ms);
+        }
         self.messages.push(position.index, messages);
         Ok(AcceptedWrite { position, outcome: Outcome::Written { replayed: false, reply } })
     }

@@ -30,7 +30,7 @@ impl Driver {
         self.as_primary.start_turn();
         while self.is_submitting_parts() && self.tokens.len() < PARTS_IN_FLIGHT_MAX {
             match self.submit_next_part() {
-                Ok(()) => (),
+                Ok(()) => self.renew_read_time_limits(),
                 Err(SubmitError::QueueFull) => break,
                 Err(SubmitError::DiskFull) => self.abandon_turn(LogRejection::DiskFull),
                 Err(error) => return Err(error.into()),

@@ -87,6 +87,7 @@ impl Driver {
         key: &Bytes,
     ) -> Result<Option<Effects>, WriteError> {
         let now_ms = self.time.now_ms();
+        self.read_time.start_write();
         let mut state = Appended::new(self, now_ms);
         if !procedure.is_ready(&mut state, key)? {
             return Ok(None);

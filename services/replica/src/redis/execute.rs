@@ -92,6 +92,10 @@ impl Procedure for FlushedPage {
         &[]
     }
 
+    fn only_deletes(&self) -> bool {
+        true
+    }
+
     fn run(&self, _: &mut dyn State, _: u64) -> Result<Effects, WriteError> {
         let changes = self.deletions.clone();
         let deletion_step = Some(self.step.clone());
@@ -401,7 +405,7 @@ impl Server {
             Isolation::Snapshot => Some(view.engine.snapshot()?),
             Isolation::PerRead => None,
         };
-        let now_ms = self.replica.read_time_ms();
+        let now_ms = view.read_time_ms(self.replica.now_ms());
         let mut state = Published { view, snapshot, now_ms, newest: Index::ZERO };
         let mut store = self.store(&mut state, now_ms);
         let result = work(&mut store, &self.shared);

@@ -132,15 +132,6 @@ impl ReplicaHandle {
         self.shared.time.now_ms()
     }
 
-    /// Returns the group time for a read. It stands still during a long write, which may extend a TTL.
-    pub(crate) fn read_time_ms(&self) -> u64 {
-        let status = *self.shared.pause_status.lock();
-        match status {
-            PauseStatus::Active { now_ms } => now_ms,
-            PauseStatus::Never | PauseStatus::Backlogged | PauseStatus::EndedAt(_) => self.now_ms(),
-        }
-    }
-
     /// Returns the milliseconds since this node started, in which lag is measured.
     pub(crate) fn local_ms(&self) -> u64 {
         self.shared.time.local_ms()

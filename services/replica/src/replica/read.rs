@@ -135,7 +135,7 @@ impl ReplicaHandle {
         if freshness.is_strong() {
             self.committed(&view, written_at.unwrap_or(Index::ZERO), deadline).await?;
         }
-        let now_ms = self.read_time_ms();
+        let now_ms = view.read_time_ms(self.now_ms());
         let mut found =
             self.read_result(&view, freshness, record.filter(|record| record.is_live(now_ms)));
         let newest = self.shared.view.borrow();
@@ -225,7 +225,7 @@ impl ReplicaHandle {
     ) -> Result<ReadResult<T>, ReadError> {
         let view = self.wait_for_freshness(freshness, deadline).await?;
         let pinned = Arc::clone(&view);
-        let now_ms = self.read_time_ms();
+        let now_ms = view.read_time_ms(self.now_ms());
         let read_with_position = move || {
             let mut reader = SnapshotReader::new(&pinned, now_ms)?;
             Ok((read(&mut reader)?, reader.position()))

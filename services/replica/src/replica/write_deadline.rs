@@ -24,15 +24,12 @@ impl From<Instant> for WriteDeadline {
 
 impl ReplicaHandle {
     pub(crate) fn are_writes_paused(&self) -> bool {
-        matches!(*self.shared.pause_status.lock(), PauseStatus::Active { .. })
+        matches!(*self.shared.pause_status.lock(), PauseStatus::Active)
     }
 
     /// Returns whether writes wait for a long one or for a backlog.
     pub(crate) fn are_writes_held(&self) -> bool {
-        matches!(
-            *self.shared.pause_status.lock(),
-            PauseStatus::Active { .. } | PauseStatus::Backlogged
-        )
+        matches!(*self.shared.pause_status.lock(), PauseStatus::Active | PauseStatus::Backlogged)
     }
 
     /// Returns the default deadline as counted from the latest pause, unless that has passed.
@@ -40,7 +37,7 @@ impl ReplicaHandle {
         let now = self.shared.clock.now();
         let start = match *self.shared.pause_status.lock() {
             PauseStatus::Never => return None,
-            PauseStatus::Active { .. } | PauseStatus::Backlogged => now,
+            PauseStatus::Active | PauseStatus::Backlogged => now,
             PauseStatus::EndedAt(end) => end,
         };
         let deadline = start + self.shared.config.replication.wait_timeout();

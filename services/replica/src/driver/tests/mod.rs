@@ -1,12 +1,16 @@
 //! Drives a primary one iteration at a time. The test decides when the driver learns of a sync.
 
+mod read_time;
+mod redis_misses;
+
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
 use bytes::Bytes;
 use chassis::clock::Clock;
 use replication::command::{Change, Command, Space};
-use replication::{AckLevel, MemberId, Position};
+use replication::handshake::Hello;
+use replication::{AckLevel, Epoch, Index, MemberId, Position};
 use storage::Durable;
 use telemetry::metrics::Registry;
 use tempfile::TempDir;
@@ -257,6 +261,41 @@ async fn demotion_rejects_open_turn() {
     assert_eq!(outcome(&mut submitted), Some(AckOutcome::Lost));
     assert_eq!(outcome(&mut open), Some(AckOutcome::Rejected(LogRejection::NotPrimary)));
     assert!(node.has_appended("a") && !node.has_appended("b") && !node.has_appended("c"));
+}
+
+#[tokio::test]
+async fn fencing_rejects_open_turn() {
+    let mut node = Node::start().await;
+    node.driver.as_primary.replicas.push("successor".into());
+    let mut submitted = node.put("a", 1).await;
+    let mut open = node.put("b", 1).await;
+    node.driver.append_shared(vec![change("c", 1)]).unwrap();
+    let hello = Hello {
+        group: node.driver.config.replication.group.clone(),
+        member: "successor".to_owned(),
+        epoch: Epoch(node.driver.core.epoch().0 + 1),
+        birth: None,
+        head: node.driver.logged,
+        base: Index::ZERO,
+        commit: Index::ZERO,
+    };
+    node.input(Input::Join { hello, reply: oneshot::channel().0 }).await;
+    node.sync().await;
+    assert_eq!(outcome(&mut submitted), Some(AckOutcome::Lost));
+    assert_eq!(outcome(&mut open), Some(AckOutcome::Rejected(LogRejection::NotPrimary)));
+    assert!(node.has_appended("a") && !node.has_appended("b") && !node.has_appended("c"));
+}
+
+#[tokio::test]
+async fn shutdown_rejects_open_turn_and_leaves_submitted_one_unknown() {
+    let mut node = Node::start().await;
+    let mut submitted = node.put("a", 1).await;
+    let mut open = node.put("b", 1).await;
+    let stop = CancellationToken::new();
+    stop.cancel();
+    Box::pin(node.driver.run(stop)).await.unwrap();
+    assert_eq!(outcome(&mut submitted), None);
+    assert_eq!(outcome(&mut open), Some(AckOutcome::Rejected(LogRejection::NotPrimary)));
 }
 
 #[tokio::test]
