@@ -65,8 +65,8 @@ impl OpenDatabase {
         let mut run = self.keyspace.start_ingestion()?;
         for slot in slots.iter_from(&[]) {
             match slot.encode() {
-                Some(value) => run.write(&slot.key[..], value)?,
-                None => run.write_tombstone(&slot.key[..])?,
+                Some(value) => run.write(slot.key(), value)?,
+                None => run.write_tombstone(slot.key())?,
             }
         }
         Ok(run.finish()?)
@@ -80,8 +80,8 @@ impl OpenDatabase {
         let mut batch = self.database.batch();
         for slot in slots.iter_from(&[]) {
             match slot.encode() {
-                Some(value) => batch.insert(&self.keyspace, &slot.key[..], value),
-                None => batch.remove(&self.keyspace, &slot.key[..]),
+                Some(value) => batch.insert(&self.keyspace, slot.key(), value),
+                None => batch.remove(&self.keyspace, slot.key()),
             }
         }
         batch.commit()?;

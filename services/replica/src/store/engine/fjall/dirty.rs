@@ -16,7 +16,7 @@ const HEAD_BYTES: usize = 32;
 /// The new version of a key.
 #[derive(Clone)]
 pub(super) struct Update {
-    pub(super) slot: Arc<Slot>,
+    pub(super) slot: Slot,
     /// The key had a record before. In the index, that refers to the last checkpoint.
     pub(super) replaces_record: bool,
 }
@@ -71,7 +71,7 @@ impl DirtySlots {
         self.chunks.range(..=SortKey::of(key)).next_back()
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Arc<Slot>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Slot> {
         let (_, chunk) = self.chunk_of(key)?;
         Some(&chunk[search(chunk, key).ok()?].1.slot)
     }
@@ -86,27 +86,27 @@ impl DirtySlots {
             None => (SortKey::default(), 0),
         };
         let chunks = self.chunks.range(first..);
-        chunks.flat_map(|(_, chunk)| chunk.iter()).skip(skipped).map(|(_, update)| &*update.slot)
+        chunks.flat_map(|(_, chunk)| chunk.iter()).skip(skipped).map(|(_, update)| &update.slot)
     }
 
     /// Adds an update. The deletion of a key that no checkpoint has leaves no entry.
     pub(super) fn insert(&mut self, mut update: Update) {
         let chunks = Arc::make_mut(&mut self.chunks);
-        let key = SortKey::of(&update.slot.key);
+        let key = SortKey::of(update.slot.key());
         let head = key.head;
         let Some((bound, chunk)) = chunks.range_mut(..=key).next_back() else {
             chunks.insert(SortKey::default(), Chunk::default());
             return self.insert(update);
         };
         let chunk = Arc::make_mut(chunk);
-        let found = search(chunk, &update.slot.key);
+        let found = search(chunk, update.slot.key());
         if let Ok(at) = found {
             let (_, previous) = &chunk[at];
             update.replaces_record = previous.replaces_record;
             self.len -= 1;
             self.bytes -= previous.slot.bytes();
         }
-        if update.replaces_record || update.slot.record.is_some() {
+        if update.replaces_record || update.slot.has_record() {
             self.len += 1;
             self.bytes += update.slot.bytes();
             match found {
@@ -118,7 +118,7 @@ impl DirtySlots {
         }
         if chunk.len() >= CHUNK_MAX {
             let upper = chunk.split_off(CHUNK_MAX / 2);
-            let bound = SortKey::of(&upper[0].1.slot.key);
+            let bound = SortKey::of(upper[0].1.slot.key());
             chunks.insert(bound, Arc::new(upper));
         } else if chunk.is_empty() {
             let bound = bound.clone();
@@ -130,7 +130,7 @@ impl DirtySlots {
 fn search(chunk: &[(Head, Update)], key: &[u8]) -> Result<usize, usize> {
     let wanted = head_of(key);
     chunk.binary_search_by(|(head, update)| {
-        head.cmp(&wanted).then_with(|| update.slot.key[..].cmp(key))
+        head.cmp(&wanted).then_with(|| update.slot.key().cmp(key))
     })
 }
 
@@ -151,7 +151,7 @@ mod tests {
             model.insert(key);
         }
         assert!(model.iter().all(|key| dirty.get(key).is_some()));
-        assert!(dirty.iter_from(&[]).map(|slot| slot.key.to_vec()).eq(model));
+        assert!(dirty.iter_from(&[]).map(|slot| slot.key().to_vec()).eq(model));
     }
 
     #[test]
@@ -176,7 +176,7 @@ mod tests {
         }
         for (dirty, mut model, start) in clones {
             assert_eq!(dirty.bytes(), 4 * model.len() as u64);
-            let keys = dirty.iter_from(&start).map(|slot| slot.key.to_vec());
+            let keys = dirty.iter_from(&start).map(|slot| slot.key().to_vec());
             assert!(keys.eq(model.split_off(&start)));
         }
     }

@@ -5,7 +5,6 @@
 //! orders that check with the writer.
 
 use std::hash::BuildHasher as _;
-use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use mutex::{Mutex, MutexGuard};
@@ -25,7 +24,7 @@ const STRIPES: usize = 2048;
 
 #[derive(Clone)]
 struct Entry {
-    slot: Arc<Slot>,
+    slot: Slot,
     /// The key has not changed after this batch.
     since: u64,
 }
@@ -73,14 +72,14 @@ impl HashIndex {
     }
 
     /// Returns the slot that `key` had after `batch`, which must be published.
-    pub(super) fn get(&self, key: &[u8], batch: u64) -> Option<Arc<Slot>> {
+    pub(super) fn get(&self, key: &[u8], batch: u64) -> Option<Slot> {
         let entry = self.entries.get(&self.hash(key))?;
-        (entry.since <= batch && *entry.slot.key == *key).then_some(entry.slot)
+        (entry.since <= batch && entry.slot.key() == key).then_some(entry.slot)
     }
 
     /// Adds a slot that was read from the state after `batch`, unless it may be outdated.
-    pub(super) fn fill(&self, slot: &Arc<Slot>, batch: u64) {
-        let hash = self.hash(&slot.key);
+    pub(super) fn fill(&self, slot: &Slot, batch: u64) {
+        let hash = self.hash(slot.key());
         let written = self.stripe(hash);
         if *written <= batch && slot.bytes() <= MAX_SLOT_BYTES {
             self.insert(hash, slot, *written);
@@ -88,11 +87,11 @@ impl HashIndex {
     }
 
     /// Records a change of `batch`, before that batch is published.
-    pub(super) fn write(&self, slot: &Arc<Slot>, batch: u64) {
-        let hash = self.hash(&slot.key);
+    pub(super) fn write(&self, slot: &Slot, batch: u64) {
+        let hash = self.hash(slot.key());
         let mut written = self.stripe(hash);
         *written = batch;
-        if slot.footprint.is_some() && slot.bytes() <= MAX_SLOT_BYTES {
+        if slot.has_footprint() && slot.bytes() <= MAX_SLOT_BYTES {
             self.insert(hash, slot, batch);
         } else {
             self.entries.remove(&hash);
@@ -107,8 +106,8 @@ impl HashIndex {
         self.entries.clear();
     }
 
-    fn insert(&self, hash: u64, slot: &Arc<Slot>, since: u64) {
-        self.entries.insert(hash, Entry { slot: Arc::clone(slot), since });
+    fn insert(&self, hash: u64, slot: &Slot, since: u64) {
+        self.entries.insert(hash, Entry { slot: slot.clone(), since });
     }
 
     fn hash(&self, key: &[u8]) -> u64 {

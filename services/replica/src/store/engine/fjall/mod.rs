@@ -266,7 +266,7 @@ impl Store {
     fn read(&self, key: &[u8], may_wait: bool) -> Result<Option<Record>> {
         let hit = self.state.read().readable()?.table.get(key);
         match hit {
-            Some(slot) => Ok(slot.record.clone()),
+            Some(slot) => Ok(slot.into_record()),
             None => {
                 StoreSnapshot { may_wait, ..self.snapshot_of(self.reader()?) }.read_through(key)
             }

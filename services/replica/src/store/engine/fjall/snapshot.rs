@@ -40,7 +40,7 @@ impl OpenDatabase {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Record>> {
         let version = self.table.current();
         match version.dirty.get(key) {
-            Some(slot) => Ok(slot.record.clone()),
+            Some(slot) => Ok(slot.record()),
             None => self.read_stored(&version, key),
         }
     }
@@ -50,12 +50,12 @@ impl StoreSnapshot {
     /// Reads a key that the hash index lacks, and adds it there.
     pub(super) fn read_through(&self, key: &[u8]) -> Result<Option<Record>> {
         let slot = if let Some(slot) = self.version.dirty.get(key) {
-            Arc::clone(slot)
+            slot.clone()
         } else {
-            Slot::stored(key, self.read_stored(key)?)
+            Slot::stored(key, self.read_stored(key)?.as_ref())
         };
         self.opened.table.index.fill(&slot, self.version.batch);
-        Ok(slot.record.clone())
+        Ok(slot.into_record())
     }
 
     fn read_stored(&self, key: &[u8]) -> Result<Option<Record>> {
@@ -107,11 +107,11 @@ impl StoreSnapshot {
         let dirty = self.version.dirty.iter_from(&start);
         let stored = self.version.stored.range(&self.opened.keyspace, start..end.clone());
         let mut stored = stored.fuse().peekable();
-        let mut dirty = dirty.take_while(move |slot| slot.key[..] < end[..]).peekable();
+        let mut dirty = dirty.take_while(move |slot| slot.key() < &end[..]).peekable();
         Box::new(std::iter::from_fn(move || {
             loop {
                 let order = match (dirty.peek(), stored.peek()) {
-                    (Some(slot), Some(Ok((key, _)))) => slot.key[..].cmp(&key[..]),
+                    (Some(slot), Some(Ok((key, _)))) => slot.key().cmp(&key[..]),
                     (Some(_), None) => Ordering::Less,
                     (None, _) | (_, Some(Err(_))) => Ordering::Greater,
                 };
@@ -121,8 +121,8 @@ impl StoreSnapshot {
                     Ordering::Less => (),
                 }
                 let slot = dirty.next()?;
-                if let Some(record) = &slot.record {
-                    return Some(Ok((Bytes::copy_from_slice(&slot.key), record.clone())));
+                if let Some(record) = slot.record() {
+                    return Some(Ok((Bytes::copy_from_slice(slot.key()), record)));
                 }
             }
         }))
@@ -140,7 +140,7 @@ impl Snapshot for StoreSnapshot {
 
     fn get(&self, key: &Bytes) -> Result<Option<Record>> {
         match self.opened.table.index.get(key, self.version.batch) {
-            Some(slot) => Ok(slot.record.clone()),
+            Some(slot) => Ok(slot.into_record()),
             None => self.read_through(key),
         }
     }

@@ -24,7 +24,7 @@ pub(super) const CHECKPOINT_BYTES: u64 = 16 * 1024 * 1024;
 const PROCESS_BUDGET_BYTES: u64 = 128 * 1024 * 1024;
 const MIN_BUDGET_BYTES: u64 = 8 * 1024 * 1024;
 /// A larger batch changes a copy of the ordered index, so that readers do not wait for it.
-const IN_PLACE_UPDATES_MAX: usize = 1024;
+const IN_PLACE_UPDATES_MAX: usize = 4096;
 
 static OPEN_TABLES: AtomicU64 = AtomicU64::new(0);
 
@@ -100,7 +100,7 @@ impl Table {
     }
 
     /// Returns the current slot of `key`, if the hash index has it.
-    pub(super) fn get(&self, key: &[u8]) -> Option<Arc<Slot>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<Slot> {
         self.index.get(key, self.published.load(Acquire))
     }
 
@@ -141,7 +141,7 @@ impl Table {
             None => insert_all(&mut version.dirty),
         }
         for update in updates.iter().filter(|update| !update.replaces_record) {
-            version.gaps.cut(&update.slot.key);
+            version.gaps.cut(update.slot.key());
         }
         version.metadata = metadata;
         version.batch = batch;
@@ -190,10 +190,10 @@ impl Table {
             if current.checkpoints != scanned.checkpoints {
                 return;
             }
-            let is_end = |slot: &&Slot| slot.record.is_some() || slot.key[..] >= gap.end[..];
+            let is_end = |slot: &&Slot| slot.has_record() || slot.key() >= &gap.end[..];
             let next = current.dirty.iter_from(&gap.start).find(is_end);
             if let Some(slot) = next {
-                gap.end = Ord::min(gap.end, Bytes::copy_from_slice(&slot.key));
+                gap.end = Ord::min(gap.end, Bytes::copy_from_slice(slot.key()));
             }
         }
         Arc::make_mut(&mut *current).gaps.insert(gap);

@@ -12,7 +12,7 @@ use replication::digest::Digest;
 use super::dirty::Update;
 use super::metadata::Metadata;
 use super::page_cache::read_if_cached;
-use super::slot::{OVERHEAD_BYTES, Slot, decode};
+use super::slot::{Slot, decode};
 use super::table::Writer;
 use super::{OpenDatabase, Store, expiry_key};
 use crate::store::engine::{Batch, DecodedEntry, Footprint, NetChange, Result};
@@ -51,7 +51,7 @@ impl OpenDatabase {
         for (offset, key) in keys.iter().enumerate() {
             let slot = self.table.get(key);
             if let Some(slot) = slot.as_ref().or_else(|| version.dirty.get(key)) {
-                footprints.push(slot.footprint);
+                footprints.push(slot.footprint());
             } else if let Ok(value) = version.stored.try_get(key, read_if_cached) {
                 let record = value.map(|value| decode(key, &value)).transpose()?;
                 footprints.push(record.map(|record| Footprint::of(key, &record)));
@@ -122,6 +122,8 @@ impl Store {
 pub(super) fn replay_bytes(entries: &[Arc<DecodedEntry>]) -> u64 {
     /// A restart applies edits of pages as it reads them, so their size bounds only its duration.
     const PAGE_DIVISOR: u64 = 16;
+    /// The memory of a decoded entry or change, besides its key and value.
+    const OVERHEAD_BYTES: u64 = 320;
     let mut bytes = entries.len() as u64 * OVERHEAD_BYTES;
     for (key, record) in entries.iter().flat_map(|entry| &entry.mutations) {
         let value_bytes = record.as_ref().map_or(0, |record| record.value.len());
