@@ -59,7 +59,7 @@ impl RedisState {
         for name in self.0.iter().flat_map(|state| &state.outdated_nodes) {
             outdated.insert(name.as_str());
         }
-        let min_release = self.0.iter().find_map(|state| state.min_release.as_ref());
+        let min_release = self.0.iter().filter_map(|state| state.min_release.as_ref()).max();
         html! {
             @if !outdated.is_empty() {
                 p.problem {
@@ -68,7 +68,7 @@ impl RedisState {
                 }
             }
             @if let Some(release) = min_release {
-                p.quiet { "The store has held large Redis collections or streams, so it needs release " (release) " or later." }
+                p.quiet { "The store has held large Redis collections, streams or writes, so it needs release " (release) " or later." }
             }
         }
     }
