@@ -123,6 +123,7 @@ struct DamagedStream {
 impl DamagedStream {
     fn read(keyspace: &mut Keyspace<'_>, name: &Bytes) -> Result<Self> {
         let mut stream = Stream::open(keyspace, name)?.ok_or_else(corrupt)?;
+        stream.entries.accept_stale_tree(keyspace);
         let mut first_entries = Vec::new();
         let mut bytes = 0;
         while first_entries.len() < stream.entries.len() && bytes < FIRST_ENTRIES_BYTES {

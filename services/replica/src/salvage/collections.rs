@@ -4,7 +4,7 @@
 //! longer matches its header is rebuilt from the elements that remain. The sweep of the running node
 //! later deletes everything that no header uses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -42,15 +42,16 @@ impl<'a> Collections<'a> {
         Self { store, version, repair: CollectionRepair::new() }
     }
 
-    /// Repairs all collections, and describes the losses.
-    pub(super) fn repair(&self) -> Result<Vec<String>> {
+    /// Repairs all collections, and describes the losses. Those in `stale` are always rebuilt.
+    pub(super) fn repair(&self, stale: &BTreeSet<CollectionId>) -> Result<Vec<String>> {
         let mut lost = Vec::new();
         let owners = self.choose_owners(&mut lost)?;
         self.write_owner_records(&owners)?;
         let snapshot = self.store.snapshot()?;
         for found in with_prefix(&*snapshot, Space::User.key(b"")) {
             let (key, record) = found?;
-            if is_header(&record) && !self.repair.is_intact(&*snapshot, &key)? {
+            let is_stale = CollectionId::of_header(&record).is_some_and(|id| stale.contains(&id));
+            if is_stale || (is_header(&record) && !self.repair.is_intact(&*snapshot, &key)?) {
                 self.rebuild(&*snapshot, &key, &record)?;
                 let name = user_key(&key).unwrap_or_default();
                 lost.push(match self.store.get(&key)? {

@@ -6,6 +6,7 @@
 //! Only the edit of a tree page depends on an earlier entry.
 
 mod collections;
+mod stale_pages;
 mod state;
 
 use std::path::Path;
@@ -22,11 +23,11 @@ use crate::config::Replication;
 use crate::log::GROUP;
 use crate::log::parts::{self, LeadingParts};
 use crate::restore::start_history;
-use crate::store::edits::{is_unresolved, resolve_record};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, DecodedEntry, Engine as _, EngineError};
 use collections::Collections;
+use stale_pages::StalePages;
 use state::{StateCopy, user_key};
 
 /// The loss of a directory that has neither a log nor a state.
@@ -106,7 +107,8 @@ impl OfflineData for ReplicaData {
             let describe = |lost| format!("{lost}, unless written at index {from} or later");
             report.lost.extend(self.lost_state.iter().map(describe));
         }
-        let complete = replay(&store, &log, from, applied, &mut report.lost)?;
+        let mut stale_pages = StalePages::default();
+        let complete = replay(&store, &log, from, applied, &mut report.lost, &mut stale_pages)?;
         let last = log.last().max(applied.index);
         if self.log.is_lost() && applied.index == Index(0) {
             report.lost = vec![EVERYTHING.to_owned()];
@@ -117,10 +119,11 @@ impl OfflineData for ReplicaData {
         } else if self.log.may_lack_newest_writes() {
             report.lost.push(format!("any writes after index {last}"));
         }
-        if !report.lost.is_empty() {
+        let stale = stale_pages.collections();
+        if !report.lost.is_empty() || !stale.is_empty() {
             // A repaired collection needs a version that none of its earlier states has had.
             let version = Position { epoch: complete.epoch, index: last.next() };
-            report.lost.extend(Collections::new(&store, version).repair()?);
+            report.lost.extend(Collections::new(&store, version).repair(&stale)?);
         }
         let epochs = self.state.as_ref().map(|state| &state.snapshot.applied().epochs);
         start_history(&store, to, complete, epochs)?;
@@ -141,21 +144,6 @@ impl ReplicaData {
     }
 }
 
-/// Resolves the edits of `entry`, and returns whether all succeeded. A page whose previous version is
-/// lost is deleted, so that its collection fails the check and is rebuilt from its elements.
-fn resolve_edits(store: &Store, entry: &mut DecodedEntry) -> Result<bool, EngineError> {
-    let mut is_complete = true;
-    for (key, record) in entry.mutations.iter_mut().filter(|mutation| is_unresolved(mutation)) {
-        let Some(edit) = record.take() else { continue };
-        *record = match store.get(key)? {
-            Some(newer) if newer.version >= edit.version => Some(newer),
-            previous => resolve_record(&edit, previous),
-        };
-        is_complete &= record.is_some();
-    }
-    Ok(is_complete)
-}
-
 /// Applies the intact entries from `from` on, and describes the lost ones after `applied`. Returns
 /// the position before the first lost entry, so that later session tokens fail.
 fn replay(
@@ -164,6 +152,7 @@ fn replay(
     from: Index,
     applied: Position,
     lost: &mut Vec<String>,
+    stale_pages: &mut StalePages,
 ) -> Result<Position, OfflineError> {
     let missing = |first: Index, end: Index| {
         (first < end).then(|| format!("the writes at indexes {first} to {}", end.0 - 1))
@@ -187,10 +176,7 @@ fn replay(
                 continue;
             }
             let mut decoded = DecodedEntry::decode(&entry)?;
-            // Any other loss explains the lost page, and also starts the repair of the collections.
-            if !resolve_edits(store, &mut decoded)? && lost.is_empty() {
-                lost.push(format!("a page that the write with version {position} edits"));
-            }
+            stale_pages.resolve(store, &mut decoded)?;
             store.apply(&[Arc::new(decoded)])?;
             if index == complete.index.next() {
                 complete = position;

@@ -328,9 +328,7 @@ impl StreamEntries {
         let tree = match self.tree.take() {
             Some(tree) => tree,
             None => {
-                let stored = self.elements.get(keyspace, ROOT_SUBKEY)?;
-                let root: Option<Root> = stored.as_ref().map(decode).transpose()?;
-                let tree = Tree::open(self.elements, ENTRY_TREE, &root.unwrap_or_default())?;
+                let tree = self.open_tree(keyspace)?;
                 if tree.len() != self.index.sealed_len {
                     return Err(corrupt());
                 }
@@ -338,6 +336,24 @@ impl StreamEntries {
             }
         };
         Ok(self.tree.insert(tree))
+    }
+
+    fn open_tree(&self, keyspace: &mut Keyspace<'_>) -> Result<Tree> {
+        let stored = self.elements.get(keyspace, ROOT_SUBKEY)?;
+        let root: Option<Root> = stored.as_ref().map(decode).transpose()?;
+        Tree::open(self.elements, ENTRY_TREE, &root.unwrap_or_default())
+    }
+
+    /// Lets a repair read a tree that is older than the header. The tail does not continue such a tree,
+    /// and is left out. The caller must not save the stream.
+    pub(crate) fn accept_stale_tree(&mut self, keyspace: &mut Keyspace<'_>) {
+        if let Ok(tree) = self.open_tree(keyspace)
+            && tree.len() != self.index.sealed_len
+            && self.index.sealed_len > 0
+        {
+            self.index.sealed_len = tree.len();
+            self.index.tail = Block::default();
+        }
     }
 
     fn change_tree(&mut self, keyspace: &mut Keyspace<'_>) -> Result<&mut Tree> {
