@@ -219,6 +219,15 @@ impl Driver {
 
     /// Runs until `stop` is cancelled, or until the log or the engine fails.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<()> {
+        // A node that stops also closes the driver's channels, and the loop may see either event first.
+        self.handle_events(stop).await?;
+        self.withdraw_turn(LogRejection::NotPrimary);
+        self.as_primary.send_replies();
+        self.save_growth();
+        Ok(())
+    }
+
+    async fn handle_events(&mut self, stop: CancellationToken) -> Result<()> {
         let mut ticks = tokio::time::interval(maintenance::TICK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut burst = Vec::with_capacity(BURST_MAX);
@@ -237,12 +246,7 @@ impl Driver {
             let has_waiter_timer = set_timer(waiter_timer.as_mut(), self.waiters.next_deadline());
             let mut wakeup = Wakeup::Event;
             tokio::select! {
-                () = &mut stopped => {
-                    self.withdraw_turn(LogRejection::NotPrimary);
-                    self.as_primary.send_replies();
-                    self.save_growth();
-                    return Ok(());
-                }
+                () = &mut stopped => return Ok(()),
                 _ = self.durable.changed() => (),
                 () = ready(()), if is_accepting && !is_idle => wakeup = Wakeup::Proposals,
                 received = self.writes.recv(), if is_accepting && is_idle => {
