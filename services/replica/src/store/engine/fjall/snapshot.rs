@@ -3,23 +3,20 @@
 use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use replication::command::{Record, Space};
 use replication::digest::Sum;
 
 use super::OpenDatabase;
-use super::gaps::Gap;
 use super::page_cache::read_waiting;
+use super::range_scan::{RangeScan, ScanSource, Step, Steps};
 use super::slot::{self, Slot};
-use super::slow_disk::{SlowDisk, timed};
+use super::slow_disk::SlowDisk;
+use super::sparse_ranges::{SparseRange, SparseRanges};
+use super::stored::Pair;
 use super::table::Version;
 use crate::store::engine::{Applied, EngineError, Records, Result, Snapshot};
-
-/// A scan that takes this long to find its first record reports a gap. fjall does not count the
-/// tombstones that it skips. Unit tests report every gap.
-const GAP_MIN_COST: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_micros(30) };
 
 pub(super) struct StoreSnapshot {
     pub(super) version: Arc<Version>,
@@ -74,9 +71,42 @@ impl StoreSnapshot {
     /// Returns the records from `start` up to, but excluding, `end`. An entry of the expiry index
     /// appears as a record that has only a version.
     pub(super) fn range(&self, start: Bytes, end: Bytes) -> Records<'_> {
-        let start = self.version.gaps.skip(start);
-        if start >= end {
-            return Box::new(std::iter::empty());
+        let mut records = self.opened.scan_time.measure(RangeScan::new(self, start, end));
+        let first = self.slow_disk.read(|| records.next());
+        Box::new(first.into_iter().chain(records))
+    }
+
+    /// Merges the dirty slots of a range into its stored records.
+    fn merge(&self, start: Bytes, end: Bytes) -> Steps<'_> {
+        let dirty = self.version.dirty.iter_from(&start);
+        let stored = self.version.stored.range(&self.opened.keyspace, start..end.clone());
+        let mut stored = stored.fuse().peekable();
+        let mut dirty = dirty.take_while(move |slot| slot.key() < &end[..]).peekable();
+        Box::new(std::iter::from_fn(move || {
+            let order = match (dirty.peek(), stored.peek()) {
+                (Some(slot), Some(Ok((key, _)))) => slot.key().cmp(&key[..]),
+                (Some(_), None) => Ordering::Less,
+                (None, _) | (_, Some(Err(_))) => Ordering::Greater,
+            };
+            match order {
+                Ordering::Greater => return stored.next().map(decode_pair),
+                Ordering::Equal => drop(stored.next()),
+                Ordering::Less => (),
+            }
+            let slot = dirty.next()?;
+            Some(Ok(slot.record().map(|record| (Bytes::copy_from_slice(slot.key()), record))))
+        }))
+    }
+}
+
+impl ScanSource for StoreSnapshot {
+    fn sparse_ranges(&self) -> &SparseRanges {
+        &self.version.sparse_ranges
+    }
+
+    fn walk(&self, start: Bytes, end: Bytes) -> Steps<'_> {
+        if !self.version.stored.is_flushed {
+            return self.slow_disk.read(|| self.merge(start, end));
         }
         let stored = &self.version.stored;
         if !self.slow_disk.read_from_memory(|read| stored.load_start(&start, &end, read)) {
@@ -86,46 +116,19 @@ impl StoreSnapshot {
             // The scan reports an unreadable block.
             self.slow_disk.wait(|| stored.load_start(&start, &end, read_waiting));
         }
-        self.slow_disk.read(|| -> Records<'_> {
-            let mut records = self.opened.scan_time.measure(self.merge(start.clone(), end.clone()));
-            let (first, cost) = timed(|| records.next());
-            let gap_end = match &first {
-                Some(Ok((key, _))) => key,
-                Some(Err(_)) => &start,
-                None => &end,
-            };
-            if cost >= GAP_MIN_COST && *gap_end > start {
-                let gap = Gap { start: Bytes::copy_from_slice(&start), end: gap_end.clone(), cost };
-                self.opened.table.add_gap(&self.version, gap);
-            }
-            Box::new(first.into_iter().chain(records))
-        })
+        self.merge(start, end)
     }
 
-    /// Merges the dirty slots of a range into its stored records.
-    fn merge(&self, start: Bytes, end: Bytes) -> Records<'_> {
-        let dirty = self.version.dirty.iter_from(&start);
-        let stored = self.version.stored.range(&self.opened.keyspace, start..end.clone());
-        let mut stored = stored.fuse().peekable();
-        let mut dirty = dirty.take_while(move |slot| slot.key() < &end[..]).peekable();
-        Box::new(std::iter::from_fn(move || {
-            loop {
-                let order = match (dirty.peek(), stored.peek()) {
-                    (Some(slot), Some(Ok((key, _)))) => slot.key().cmp(&key[..]),
-                    (Some(_), None) => Ordering::Less,
-                    (None, _) | (_, Some(Err(_))) => Ordering::Greater,
-                };
-                match order {
-                    Ordering::Greater => return stored.next().map(decode_pair),
-                    Ordering::Equal => drop(stored.next()),
-                    Ordering::Less => (),
-                }
-                let slot = dirty.next()?;
-                if let Some(record) = slot.record() {
-                    return Some(Ok((Bytes::copy_from_slice(slot.key()), record)));
-                }
-            }
-        }))
+    fn hides_tombstones(&self) -> bool {
+        !self.version.stored.is_flushed
+    }
+
+    fn read_listed(&self, key: &Bytes) -> Result<Option<Record>> {
+        self.get(key)
+    }
+
+    fn report(&self, range: SparseRange) {
+        self.opened.table.add_sparse_range(&self.version, range);
     }
 }
 
@@ -169,9 +172,9 @@ impl Snapshot for StoreSnapshot {
     }
 }
 
-fn decode_pair(pair: fjall::Result<fjall::KvPair>) -> Result<(Bytes, Record)> {
-    let (key, value) = pair?;
-    Ok((Bytes::copy_from_slice(&key), slot::decode(&key, &value)?))
+fn decode_pair(pair: fjall::Result<Pair>) -> Step {
+    let (key, Some(value)) = pair? else { return Ok(None) };
+    Ok(Some((Bytes::copy_from_slice(&key), slot::decode(&key, &value)?)))
 }
 
 /// Returns the start and the end of the keys with `prefix` from `start` on. `prefix` starts with a

@@ -7,9 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fjall::{
-    AbstractTree as _, Database, Keyspace, KvPair, Readable as _, SeqNo, UserKey, UserValue,
-};
+use fjall::{AbstractTree as _, Database, Keyspace, Readable as _, SeqNo, UserKey, UserValue};
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::{BoxedIterator, InternalValue};
@@ -18,7 +16,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::page_cache::{ReadAt, read_waiting};
 use super::pinned_table::{Miss, PinnedTable};
 
-type Pairs<'a> = Box<dyn Iterator<Item = fjall::Result<KvPair>> + Send + 'a>;
+/// A tombstone has no value.
+pub(super) type Pair = (UserKey, Option<UserValue>);
+type Pairs<'a> = Box<dyn Iterator<Item = fjall::Result<Pair>> + Send + 'a>;
 
 pub(super) struct StoredState {
     snapshot: fjall::Snapshot,
@@ -88,10 +88,12 @@ impl StoredState {
         firsts.all(|pinned| pinned.data_block(start, read).is_ok())
     }
 
+    /// Includes the tombstones if the state is flushed.
     pub(super) fn range(&self, keyspace: &Keyspace, range: Range<Bytes>) -> Pairs<'_> {
         if !self.is_flushed {
             let guards = self.snapshot.range::<Bytes, _>(keyspace, range);
-            return Box::new(guards.map(|guard| guard.into_inner()));
+            let pairs = guards.map(|guard| guard.into_inner());
+            return Box::new(pairs.map(|pair| pair.map(|(key, value)| (key, Some(value)))));
         }
         let keys = UserKey::from(&range.start[..])..UserKey::from(&range.end[..]);
         let mut scans: Vec<BoxedIterator<'_>> = Vec::new();
@@ -103,16 +105,14 @@ impl StoredState {
                 scans.push(Box::new(items));
             }
         }
-        Box::new(MvccStream::new(Merger::new(scans)).filter_map(live_pair))
+        Box::new(MvccStream::new(Merger::new(scans)).map(into_pair))
     }
 }
 
-fn live_pair(item: lsm_tree::Result<InternalValue>) -> Option<fjall::Result<KvPair>> {
-    match item {
-        Ok(item) if item.is_tombstone() => None,
-        Ok(item) => Some(Ok((item.key.user_key, item.value))),
-        Err(error) => Some(Err(error.into())),
-    }
+fn into_pair(item: lsm_tree::Result<InternalValue>) -> fjall::Result<Pair> {
+    let item = item?;
+    let value = (!item.is_tombstone()).then_some(item.value);
+    Ok((item.key.user_key, value))
 }
 
 fn tables_from<'a>(run: &'a [PinnedTable], start: &[u8]) -> &'a [PinnedTable] {
@@ -169,7 +169,8 @@ mod tests {
         let range = key(7)..key(11_004);
         let expected = stored.snapshot.range::<Bytes, _>(keyspace, range.clone());
         let expected = expected.map(|guard| guard.into_inner().unwrap());
-        assert!(stored.range(keyspace, range).map(Result::unwrap).eq(expected));
+        let pairs = stored.range(keyspace, range).map(Result::unwrap);
+        assert!(pairs.filter_map(|(key, value)| Some((key, value?))).eq(expected));
     }
 
     #[test]

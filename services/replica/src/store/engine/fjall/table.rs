@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-use bytes::Bytes;
 use mutex::{Mutex, MutexGuard, RwLock};
 
 use super::dirty::{DirtySlots, Update};
-use super::gaps::{Gap, Gaps};
 use super::hash_index::HashIndex;
 use super::metadata::Metadata;
 use super::slot::Slot;
+use super::sparse_ranges::{SparseRange, SparseRanges};
 use super::stored::StoredState;
 
 /// Size of the dirty keys and values at which a checkpoint is due. The disk's reserve must cover it.
@@ -37,7 +36,7 @@ pub(super) struct Version {
     checkpoints: u64,
     pub(super) metadata: Metadata,
     pub(super) dirty: DirtySlots,
-    pub(super) gaps: Gaps,
+    pub(super) sparse_ranges: SparseRanges,
     pub(super) stored: Arc<StoredState>,
 }
 
@@ -68,7 +67,7 @@ impl Table {
             checkpoints: 0,
             metadata,
             dirty: DirtySlots::default(),
-            gaps: Gaps::default(),
+            sparse_ranges: SparseRanges::default(),
             stored,
         };
         Self {
@@ -141,7 +140,7 @@ impl Table {
             None => insert_all(&mut version.dirty),
         }
         for update in updates.iter().filter(|update| !update.replaces_record) {
-            version.gaps.cut(update.slot.key());
+            version.sparse_ranges.add_key(update.slot.key());
         }
         version.metadata = metadata;
         version.batch = batch;
@@ -170,33 +169,36 @@ impl Table {
         }
     }
 
-    /// Forgets the clean slots and the gaps, as is necessary after a write that bypassed the table.
+    /// Forgets the clean slots and the sparse ranges, after a write that bypassed the table.
     pub(super) fn invalidate(&self, _writer: &mut Writer, stored: Arc<StoredState>) {
         let mut current = self.current.write();
         let version = Arc::make_mut(&mut *current);
         version.stored = stored;
         version.checkpoints += 1;
         version.batch += 1;
-        version.gaps = Gaps::default();
+        version.sparse_ranges = SparseRanges::default();
         self.index.clear(version.batch);
         self.published.store(version.batch, Release);
     }
 
-    /// Remembers a gap of `scanned`, as far as it is still empty.
-    pub(super) fn add_gap(&self, scanned: &Version, mut gap: Gap) {
+    /// Remembers a range of `scanned`, with the records that were created in it since.
+    pub(super) fn add_sparse_range(&self, scanned: &Version, mut range: SparseRange) {
         let mut current = self.current.write();
         if current.batch != scanned.batch {
             // Without a checkpoint, every record that was created since is dirty.
             if current.checkpoints != scanned.checkpoints {
                 return;
             }
-            let is_end = |slot: &&Slot| slot.has_record() || slot.key() >= &gap.end[..];
-            let next = current.dirty.iter_from(&gap.start).find(is_end);
-            if let Some(slot) = next {
-                gap.end = Ord::min(gap.end, Bytes::copy_from_slice(slot.key()));
+            for slot in current.dirty.iter_from(&range.start) {
+                if slot.key() >= &range.end[..] {
+                    break;
+                }
+                if slot.has_record() {
+                    range.add_key(slot.key());
+                }
             }
         }
-        Arc::make_mut(&mut *current).gaps.insert(gap);
+        Arc::make_mut(&mut *current).sparse_ranges.insert(range);
     }
 }
 
