@@ -381,6 +381,15 @@ impl Batch {
             && !matches!(work, Work::Watch(_))
     }
 
+    /// Returns whether a command starts again on its own thread after `error`. A blocking one does so only
+    /// for its size, because it loses its place among the waiters.
+    fn must_move(&self, error: &Error, store: &dyn Store) -> bool {
+        if self.kind == Kind::Blocking && error.needs_budget {
+            return store.moves_long_writes() && !store.has_own_thread();
+        }
+        *error == needs_own_thread()
+    }
+
     /// Returns the deadline of `unit`, which starts at `now`. A scan of keys has none.
     fn deadline(
         &self,
@@ -447,7 +456,7 @@ impl Batch {
                 output.needs_own_thread = true;
                 break;
             }
-            if result.as_ref().is_err_and(|error| *error == needs_own_thread()) {
+            if result.as_ref().is_err_and(|error| self.must_move(error, keyspace.store)) {
                 output.needs_own_thread = may_move;
                 output.has_long_write = !may_move;
                 break;

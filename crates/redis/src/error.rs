@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use crate::MAX_VALUE_BYTES;
-
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// An error reply.
@@ -83,12 +81,6 @@ impl Error {
     /// Creates a fatal error after which the command may start again with the memory budget.
     pub(crate) fn lacks_memory(message: impl fmt::Display) -> Self {
         Self { needs_budget: true, ..Self::fatal(message) }
-    }
-
-    /// Ends with the text that Redis has for its own limit, because programs match that text.
-    pub(crate) fn string_too_large() -> Self {
-        let error = Self::too_large("the value", MAX_VALUE_BYTES);
-        Self::fatal(format_args!("{error} (string exceeds maximum allowed size)"))
     }
 
     pub(crate) fn subcommand(command: &str, name: &[u8]) -> Self {

@@ -81,12 +81,15 @@ pub use wait::{Unblock, Wait};
 pub const DATABASES: u8 = 16;
 /// Maximum size of a key. In a database other than 0, its prefix counts too.
 pub const MAX_KEY_BYTES: usize = 1024;
-/// Maximum size of a string, and of an element of a collection.
+/// The size of a string, and of an element of a collection, that every store accepts.
 pub const MAX_VALUE_BYTES: usize = 4 << 20;
+/// Their maximum size in a store whose writes span log entries, if its memory budget allows. It is that
+/// of Redis.
+const MAX_LARGE_VALUE_BYTES: usize = 512 << 20;
 /// Maximum size of a hash, a list, a set or a sorted set that is stored as one value. It limits
 /// collections only while the store does not [support elements](Store::supports_elements).
 pub const MAX_COLLECTION_BYTES: usize = 1 << 20;
-/// Maximum size of an argument, and the [base limit](allowance) of a request and of a transaction.
+/// The [base limit](allowance) of a request and of a transaction.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
 /// Maximum size of the changes of a write that cannot span log entries, without element records.
 const MAX_WRITE_BYTES: usize = 6 << 20;

@@ -46,12 +46,21 @@ impl ProtocolError {
     }
 }
 
+/// An incomplete argument above [`MAX_REQUEST_BYTES`], which may not fit into a connection's input.
+#[derive(Debug)]
+struct LongArgument {
+    received: Vec<u8>,
+    /// The announced length, plus that of the line end.
+    line_len: usize,
+}
+
 /// An incremental parser. It keeps the arguments that have arrived of an incomplete request, so that
 /// it reads each byte once.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
     arguments: Vec<Bytes>,
     missing_arguments: usize,
+    long_argument: Option<Box<LongArgument>>,
     /// The memory of the latest request.
     pub(crate) request_bytes: usize,
 }
@@ -94,10 +103,13 @@ impl Parser {
 
     /// Removes a bulk string from `input`, if it is complete.
     fn take_argument(
-        &self,
+        &mut self,
         input: &mut BytesMut,
         max_bytes: usize,
     ) -> Result<Option<Bytes>, ProtocolError> {
+        if let Some(argument) = self.long_argument.take() {
+            return self.continue_argument(argument, input);
+        }
         let Some(&marker) = input.first() else { return Ok(None) };
         if marker != b'$' {
             let cause = format!("expected '$', got '{}'", excerpt(&[marker]));
@@ -107,11 +119,18 @@ impl Parser {
         let Some(header) = parse_header(input, "bulk")? else { return Ok(None) };
         let len = usize::try_from(header.number).map_err(|_| invalid_length())?;
         // The limits apply to the announced length, before the bytes arrive.
-        if len > MAX_REQUEST_BYTES {
+        let is_long = len > MAX_REQUEST_BYTES;
+        // The name of a command gets none of the memory budget.
+        if is_long && self.arguments.is_empty() {
             return Err(ProtocolError::too_large(max_bytes.min(MAX_REQUEST_BYTES)));
         }
         if len.saturating_add(self.request_bytes + ITEM_BYTES) > max_bytes {
             return Err(ProtocolError::too_large(max_bytes));
+        }
+        if is_long {
+            input.advance(header.line_len);
+            let argument = LongArgument { received: Vec::new(), line_len: len + LINE_END.len() };
+            return self.continue_argument(Box::new(argument), input);
         }
         let end = header.line_len + len + LINE_END.len();
         let Some(line) = input.get(header.line_len..end) else { return Ok(None) };
@@ -120,6 +139,30 @@ impl Parser {
         let argument = Bytes::copy_from_slice(content);
         input.advance(end);
         Ok(Some(argument))
+    }
+
+    /// Moves the next bytes of `argument` out of `input`. Returns its content once it is complete.
+    fn continue_argument(
+        &mut self,
+        mut argument: Box<LongArgument>,
+        input: &mut BytesMut,
+    ) -> Result<Option<Bytes>, ProtocolError> {
+        let count = input.len().min(argument.line_len - argument.received.len());
+        argument.received.extend_from_slice(&input[..count]);
+        input.advance(count);
+        self.request_bytes += count;
+        if argument.received.len() < argument.line_len {
+            self.long_argument = Some(argument);
+            return Ok(None);
+        }
+        let LongArgument { mut received, line_len } = *argument;
+        // The caller counts the complete argument.
+        self.request_bytes -= line_len;
+        if !received.ends_with(LINE_END) {
+            return Err(ProtocolError::malformed("invalid bulk length"));
+        }
+        received.truncate(line_len - LINE_END.len());
+        Ok(Some(Bytes::from(received.into_boxed_slice())))
     }
 }
 

@@ -101,11 +101,12 @@ class Import(ClusterTest):
         self.source(20).set("distant", 1)
         self.client.mset({"taken": "old", "own": 1})
         rejected, copied = self.run_import(status=1)
-        names = {"", "k" * 1025, "huge", "huge element", "expiring", "large expiring", "distant"}
-        self.assertEqual((set(rejected), copied, self.client.get("taken")), (names | {"taken"}, 1, b"old"))
+        names = {"", "k" * 1025, "huge", "expiring", "large expiring", "distant"}
+        self.assertEqual((set(rejected), copied, self.client.get("taken")), (names | {"taken"}, 2, b"old"))
         self.assertEqual(set(self.run_import("--replace", status=1)[0]), names)
         self.assertEqual(self.client.mget("taken", "own", "fine"), [b"new", b"1", b"1"])
-        self.assertEqual(self.client.dbsize(), 3)
+        self.assertEqual(self.client.lindex("huge element", -1), source.lindex("huge element", -1))
+        self.assertEqual(self.client.dbsize(), 4)
 
     def import_large(self, add):
         """Imports the key `large`, to which `add` adds elements by their numbers. Returns both sides."""

@@ -9,7 +9,7 @@ use indexmap::IndexMap;
 use super::compact::{self, paired};
 use super::element_map::{self, ElementMap};
 use super::key_record::MAX_COMPACT_ELEMENTS;
-use super::{ElementStore, KeyRecord, Pair, ScanStep, Stored, Type, check_element_size, corrupt};
+use super::{ElementStore, KeyRecord, Pair, ScanStep, Stored, Type, corrupt};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 
@@ -158,8 +158,8 @@ impl Dictionary {
         pair: Pair,
         old_len: Option<usize>,
     ) -> Result<()> {
-        check_element_size(&pair.field)?;
-        check_element_size(&pair.value)?;
+        keyspace.check_element_size(&pair.field)?;
+        keyspace.check_element_size(&pair.value)?;
         self.is_changed = true;
         match &mut self.form {
             Form::Compact(fields) => {

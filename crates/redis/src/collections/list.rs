@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::tree::{Item, Root, Tree};
-use super::{CollectedBytes, ElementStore, KeyRecord, Stored, Type, check_element_size, corrupt};
+use super::{CollectedBytes, ElementStore, KeyRecord, Stored, Type, corrupt};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 
@@ -235,7 +235,7 @@ impl List {
         index: usize,
         element: Bytes,
     ) -> Result<()> {
-        check_element_size(&element)?;
+        keyspace.check_element_size(&element)?;
         self.is_changed = true;
         match &mut self.form {
             Form::Compact(items) => items.insert(index, element),
@@ -250,7 +250,7 @@ impl List {
         index: usize,
         element: Bytes,
     ) -> Result<()> {
-        check_element_size(&element)?;
+        keyspace.check_element_size(&element)?;
         self.is_changed = true;
         match &mut self.form {
             Form::Compact(items) => items[index] = element,

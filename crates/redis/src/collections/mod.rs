@@ -53,27 +53,30 @@ impl Type {
 pub(crate) struct CollectedBytes {
     bytes: usize,
     allowance: Allowance,
+    has_large_element: bool,
 }
 
 impl CollectedBytes {
     /// Applies the allowance of the running command instead of the base limit.
     pub(crate) fn within_budget(keyspace: &Keyspace<'_>) -> Self {
-        Self { bytes: 0, allowance: keyspace.allowance }
+        Self { bytes: 0, allowance: keyspace.allowance, has_large_element: false }
     }
 
-    /// Counts one element of `len` bytes.
+    /// Counts an element of `len` bytes that has been read. The first large one is free, so that a reader
+    /// without a budget, such as a restore, gets past any element.
     pub(crate) fn add(&mut self, len: usize) -> Result<()> {
+        if len > MAX_VALUE_BYTES && !self.has_large_element {
+            self.has_large_element = true;
+            return Ok(());
+        }
+        self.reserve(len)
+    }
+
+    /// Counts an element before its `len` bytes are allocated.
+    pub(crate) fn reserve(&mut self, len: usize) -> Result<()> {
         self.bytes += len + ITEM_BYTES;
         self.allowance.check_reply(self.bytes)
     }
-}
-
-/// Fails if an element, a field or a value is too large to be stored.
-pub(crate) fn check_element_size(element: &Bytes) -> Result<()> {
-    if element.len() > MAX_VALUE_BYTES {
-        return Err(Error::too_large("the element", MAX_VALUE_BYTES));
-    }
-    Ok(())
 }
 
 /// Encodes with postcard. Measuring first is cheaper than growing the buffer, and wastes no memory.

@@ -14,7 +14,7 @@ use super::compact::{self, paired};
 use super::element_map::ElementMap;
 use super::key_record::MAX_COMPACT_ELEMENTS;
 use super::tree::{Item, Root, Tree};
-use super::{ElementStore, KeyRecord, Pair, ScanStep, Stored, Type, check_element_size, corrupt};
+use super::{ElementStore, KeyRecord, Pair, ScanStep, Stored, Type, corrupt};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 use crate::number::{parse_float, score_text};
@@ -241,7 +241,7 @@ impl SortedSet {
         if old_score == Some(entry.score) {
             return Ok(());
         }
-        check_element_size(&entry.member)?;
+        keyspace.check_element_size(&entry.member)?;
         self.is_changed = true;
         match &mut self.form {
             Form::Compact(set) => {

@@ -61,7 +61,7 @@ pub(super) fn update_bits<T>(
     change: impl FnOnce(&mut [u8]) -> T,
 ) -> Result<T> {
     let record = read_or_empty(keyspace, key)?;
-    let mut value = padded(&record.value, min_bits.div_ceil(8))?;
+    let mut value = padded(keyspace, &record.value, min_bits.div_ceil(8))?;
     let result = change(&mut value);
     if record.value != value {
         keyspace.put(key, Record { value: value.into(), ..record })?;

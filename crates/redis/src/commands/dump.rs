@@ -103,6 +103,7 @@ fn restore(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<
         keyspace.remove_and_notify(key)?;
         return Ok(Reply::OK);
     }
+    check_elements(keyspace, &value)?;
     match value {
         Value::String(text) => keyspace.put(key, new_record(text))?,
         Value::List(elements) => List::store(keyspace, key, elements)?,
@@ -118,6 +119,17 @@ fn restore(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<
     }
     keyspace.notify(EventClass::Generic, "restore", key);
     Ok(Reply::OK)
+}
+
+/// Fails if an element is too large. Strings and stream entries are checked when they are stored.
+fn check_elements(keyspace: &Keyspace<'_>, value: &Value) -> Result<()> {
+    let largest = match value {
+        Value::List(elements) | Value::Set(elements) => elements.iter().map(Bytes::len).max(),
+        Value::Hash(pairs) => pairs.iter().map(|pair| pair.field.len().max(pair.value.len())).max(),
+        Value::SortedSet(entries) => entries.iter().map(|entry| entry.member.len()).max(),
+        Value::String(_) | Value::Stream(_) => None,
+    };
+    keyspace.check_size("the element", largest.unwrap_or(0))
 }
 
 /// Returns the difference between the store's time and the wall clock.

@@ -6,7 +6,6 @@ use replication::command::Record;
 use super::Command;
 use super::Effect::{Read, ReadWrite, Write};
 use super::expiry::{TimeUnit, invalid_expiry, put_with_expiry};
-use crate::MAX_VALUE_BYTES;
 use crate::access::Role;
 use crate::arguments::Arguments;
 use crate::arguments::Arity::{AtLeast, Exactly};
@@ -87,10 +86,8 @@ pub(super) fn read_or_empty(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<R
 }
 
 /// Returns a copy of `value` with zeros appended up to `min_len`.
-pub(super) fn padded(value: &[u8], min_len: usize) -> Result<Vec<u8>> {
-    if min_len > MAX_VALUE_BYTES {
-        return Err(Error::string_too_large());
-    }
+pub(super) fn padded(keyspace: &Keyspace<'_>, value: &[u8], min_len: usize) -> Result<Vec<u8>> {
+    keyspace.check_string_size(value.len().max(min_len))?;
     let mut copy = vec![0; value.len().max(min_len)];
     copy[..value.len()].copy_from_slice(value);
     Ok(copy)
@@ -387,7 +384,7 @@ fn setrange(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Rep
         return Ok(record.value.len().into());
     }
     let end = start + part.len();
-    let mut value = padded(&record.value, end)?;
+    let mut value = padded(keyspace, &record.value, end)?;
     let new_len = value.len();
     value[start..end].copy_from_slice(part);
     keyspace.put(key, Record { value: value.into(), ..record })?;

@@ -18,7 +18,7 @@ use crate::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 
 /// The cursor of a sorted set has at most this many bytes of a member.
 const MAX_CURSOR_MEMBER_BYTES: usize = 256;
-/// One read of a sorted set can return this many members of the maximum size.
+/// One read of a sorted set can return this many members of [`MAX_VALUE_BYTES`].
 const MAX_LONG_MEMBERS: usize = MAX_REPLY_BYTES / MAX_VALUE_BYTES - 1;
 
 /// The size at which a page ends.
@@ -229,7 +229,11 @@ fn read_sorted_set(
     let is_small = set.element_bytes() <= builder.limits.bytes;
     let step = if is_small { builder.limits.elements + 1 } else { MAX_LONG_MEMBERS };
     while rank < set.len() {
-        for entry in set.range(keyspace, rank..set.len().min(rank + step))? {
+        let entries = match set.range(keyspace, rank..set.len().min(rank + step)) {
+            Err(error) if error.needs_budget => set.range(keyspace, rank..rank + 1)?,
+            entries => entries?,
+        };
+        for entry in entries {
             if builder.is_full() {
                 let member = entry.member.slice(..entry.member.len().min(MAX_CURSOR_MEMBER_BYTES));
                 let bound = Entry { member, score: entry.score };

@@ -7,6 +7,7 @@ mod memory;
 mod messages;
 mod no_store;
 mod store;
+mod value_size;
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -30,7 +31,7 @@ use crate::error::{Error, Result, excerpt};
 use crate::pubsub::EventFlags;
 use crate::resources::Resources;
 use crate::wait::Wait;
-use crate::{MAX_ELEMENT_WRITE_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, MAX_WRITE_BYTES};
+use crate::{MAX_ELEMENT_WRITE_BYTES, MAX_KEY_BYTES, MAX_WRITE_BYTES};
 
 /// A stored key starts with its key space, which does not count against [`MAX_KEY_BYTES`].
 const KEY_SPACE_BYTES: usize = 1;
@@ -226,9 +227,7 @@ impl<'a> Keyspace<'a> {
 
     /// Stores a record, or deletes the key if the record has already expired.
     pub(crate) fn put(&mut self, name: &[u8], record: Record) -> Result<()> {
-        if record.value.len() > MAX_VALUE_BYTES {
-            return Err(Error::string_too_large());
-        }
+        self.check_string_size(record.value.len())?;
         self.change(name, record.is_live(self.now_ms).then_some(record))
     }
 
@@ -279,8 +278,11 @@ impl<'a> Keyspace<'a> {
         if budget > entry_limit && self.deadline.as_ref().is_some_and(Deadline::is_provisional) {
             return Err(needs_own_thread());
         }
-        if budget <= entry_limit || !self.store.has_own_thread() {
+        if budget <= entry_limit {
             return Err(Error::too_large("the changes", entry_limit));
+        }
+        if !self.store.has_own_thread() {
+            return Err(Error::lacks_memory(Error::too_large("the changes", entry_limit)));
         }
         if !self.store.supports_spanning_writes() {
             return Err(Error::fatal(format_args!(

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{lzf, malformed};
-use crate::collections::{CollectedBytes, check_element_size};
+use crate::collections::CollectedBytes;
 use crate::error::Result;
 use crate::number::decimal;
 
@@ -88,7 +88,7 @@ impl Reader {
                 let compressed_len = self.number()? as usize;
                 let len = u32::try_from(self.number()?).map_err(|_| malformed())? as usize;
                 let compressed = self.bytes(compressed_len)?;
-                self.collected.add(len)?;
+                self.collected.reserve(len)?;
                 lzf::decompress(&compressed, len).map(Bytes::from).ok_or_else(malformed)
             }
             first => {
@@ -107,7 +107,6 @@ impl Reader {
 
     /// Counts an element against the limits.
     pub(super) fn count(&mut self, element: &Bytes) -> Result<()> {
-        check_element_size(element)?;
         self.collected.add(element.len())
     }
 

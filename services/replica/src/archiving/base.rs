@@ -13,7 +13,7 @@ use replication::slots::Table;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::format::{Content, FRAME_BYTES, GroupCursor, GroupData, PART};
+use super::format::{Content, FRAME_BYTES, GroupCursor, GroupData, PART, VALUE_PART_BYTES};
 use super::{Frames, no_history, start};
 use crate::blocking;
 use crate::driver::table_key;
@@ -109,9 +109,15 @@ impl BaseWriter<'_> {
         for space in [redis::elements::SPACE, Space::User as u8] {
             let first = Bound::Included(Bytes::copy_from_slice(&[space]));
             for found in self.snapshot.records_with_prefix(&[space], first) {
-                let (key, record) = found?;
+                let (key, mut record) = found?;
                 count += 1;
                 bytes += RECORD_OVERHEAD_BYTES + key.len() + record.value.len();
+                while record.value.len() > VALUE_PART_BYTES {
+                    if !chunk.is_empty() {
+                        self.send_data(Content::Records(std::mem::take(&mut chunk)))?;
+                    }
+                    self.send_data(Content::ValuePart(record.value.split_to(VALUE_PART_BYTES)))?;
+                }
                 chunk.push((key, record));
                 if bytes >= FRAME_BYTES {
                     self.send_data(Content::Records(std::mem::take(&mut chunk)))?;

@@ -13,6 +13,8 @@ use crate::store::engine::Applied;
 pub(super) const PART: &str = "store-v1";
 /// Size of the records or entries in one frame. One of them may exceed it.
 pub(super) const FRAME_BYTES: usize = 512 << 10;
+/// A larger value is split. Every record that release 0.3.0 stores is smaller.
+pub(super) const VALUE_PART_BYTES: usize = 16 << 20;
 
 /// The content of a `Data` frame. The frames of different groups may be interleaved.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +39,8 @@ pub(super) enum Content {
     End { records: u64 },
     /// The committed entries that follow `after`. The reader recomputes the hash chain up to `last`.
     Entries { after: Head, entries: Vec<ArchivedEntry>, last: Hash },
+    /// Leading bytes of the value of the group's next record in a base. Release 0.3.0 rejects it.
+    ValuePart(Bytes),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,5 +121,10 @@ mod tests {
         let content = Content::Entries { after: head, entries, last: Hash(9) };
         let data = GroupData { group: "g".to_owned(), skew_ms: 0, content };
         assert_eq!(encode(&data), [1, b'g', 0, 3, 1, 2, 3, 1, 7, 8, 1, b'c', 9][..]);
+    }
+
+    #[test]
+    fn value_part_has_stable_encoding() {
+        assert_eq!(encode(&Content::ValuePart("v".into())), [4, 1, b'v'][..]);
     }
 }

@@ -55,7 +55,7 @@ pub(crate) struct ElementLine {
 
 impl ElementLine {
     pub(crate) fn encode(element: &Element) -> Self {
-        let value = std::str::from_utf8(&element.value).ok().map(str::to_owned);
+        let value = super::json_text(&element.value).map(str::to_owned);
         let value_base64 = value.is_none().then(|| STANDARD.encode(&element.value));
         Self { element: STANDARD.encode(&element.subkey), value, value_base64 }
     }

@@ -43,3 +43,9 @@ pub(crate) const fn level(ack: api::replica::AckLevel) -> AckLevel {
         api::replica::AckLevel::All => AckLevel::All,
     }
 }
+
+/// Returns `value` if JSON has it as text. A large one gets base64, because escapes can make a text six
+/// times as large.
+pub(crate) fn json_text(value: &[u8]) -> Option<&str> {
+    if value.len() > api::replica::MAX_VALUE_BYTES { None } else { str::from_utf8(value).ok() }
+}

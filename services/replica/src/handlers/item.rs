@@ -33,11 +33,11 @@ pub(super) fn in_wall_time(record: Record, skew: Skew) -> Record {
     Record { expires_at_ms: record.expires_at_ms.map(|at| skew.to_wall(at)), ..record }
 }
 
-/// Encodes a value for JSON: as text if it is UTF-8, and otherwise as base64.
+/// Encodes a value for JSON: as text if it is UTF-8 of up to 4 MiB, and otherwise as base64.
 pub(super) fn text_or_base64(value: &[u8]) -> (Option<String>, Option<String>) {
     use base64::Engine as _;
-    match std::str::from_utf8(value) {
-        Ok(text) => (Some(text.to_owned()), None),
-        Err(_) => (None, Some(base64::engine::general_purpose::STANDARD.encode(value))),
+    match crate::encoding::json_text(value) {
+        Some(text) => (Some(text.to_owned()), None),
+        None => (None, Some(base64::engine::general_purpose::STANDARD.encode(value))),
     }
 }

@@ -50,6 +50,8 @@ pub(super) enum MoveError {
         String::from_utf8_lossy(.0.get(1..).unwrap_or_default())
     )]
     Unmovable(Bytes),
+    #[error("the slots have a value above 4 MiB; upgrade every node of the destination group")]
+    OutdatedDestination,
     #[error("the slot move was cancelled")]
     Cancelled,
 }

@@ -18,7 +18,7 @@ use crate::blocking;
 use crate::config::Role;
 use crate::driver::table_key;
 use crate::log::edits::without_edits;
-use crate::peer::PeerError;
+use crate::peer::{PeerError, pieces};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::ReadError;
 use crate::store::engine::{EngineError, Records, Snapshot};
@@ -204,7 +204,7 @@ fn changed(
     slots: &SlotSet,
     origin: Origin,
 ) -> Result<Option<Vec<Mutation>>, UnknownCommand> {
-    // Only a member that still serves Redis clients logs parts. The copy restarts after them.
+    // Parts come from Redis clients, or from the import of a large value. The copy restarts after them.
     if crate::log::parts::is_part(entry) {
         return Ok(None);
     }
@@ -313,7 +313,10 @@ fn read(
         if next != SliceContinuation::Frame {
             return Ok(frame);
         }
-        if frames.blocking_send(wire::encode(&frame)).is_err() {
+        if pieces(&wire::encode(&frame))
+            .into_iter()
+            .any(|piece| frames.blocking_send(piece).is_err())
+        {
             // The destination has disconnected.
             return Ok(ExportFrame::Broken);
         }

@@ -2,10 +2,10 @@
 
 use bytes::BytesMut;
 use client::http::Streaming;
-use replication::wire;
 
 use super::error::{MoveError, Result};
 use super::export::ExportFrame;
+use crate::peer::decode_records;
 
 pub(super) struct ExportStream {
     body: Streaming,
@@ -32,7 +32,7 @@ impl ExportStream {
             return Ok(first);
         }
         loop {
-            match wire::decode(&mut self.buffer)? {
+            match decode_records(&mut self.buffer)? {
                 Some(ExportFrame::Unmovable(key)) => return Err(MoveError::Unmovable(key)),
                 Some(frame) => return Ok(frame),
                 None => (),

@@ -29,7 +29,7 @@ use super::export::{
     EXPORT, ExportFrame, ExportRequest, SliceContinuation, SliceFrame, SliceRequest,
 };
 use super::export_stream::ExportStream;
-use super::propose::{COMMAND_TIMEOUT, propose};
+use super::propose::{COMMAND_TIMEOUT, propose, propose_import};
 use super::sweep::sweep;
 use crate::driver::SlotCommand;
 use crate::groups::rpc::{GroupError, GroupOp, GroupState};
@@ -404,7 +404,7 @@ impl<'a> Importer<'a> {
         if replica.view().epoch != self.epoch {
             return Err(WriteError::NoPrimary.into());
         }
-        propose(replica, SlotCommand::Records { import_id: Some(id), records }).await?;
+        propose_import(replica, id, records).await?;
         // A frame without records advances the scan, which is progress too.
         self.copy_status.advance(bytes.max(1));
         self.progress.records += count;

@@ -139,8 +139,10 @@ impl SnapshotReceiver {
         }
         loop {
             let frame = match protocol {
-                CopyProtocol::Resumable => frames.next().await?,
-                CopyProtocol::SingleSnapshot => single_snapshot_frame(frames.next().await?, at)?,
+                CopyProtocol::Resumable => frames.next_records().await?,
+                CopyProtocol::SingleSnapshot => {
+                    single_snapshot_frame(frames.next_records().await?, at)?
+                }
             };
             let is_last = matches!(frame, CopyFrame::End { .. });
             if sender.send(frame).await.is_err() || is_last {

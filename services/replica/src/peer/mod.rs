@@ -35,6 +35,8 @@ pub(crate) const STREAM: &str = "/peer/v1/stream";
 
 /// Payload bytes per frame. A larger entry or record gets a frame of its own.
 pub(crate) const FRAME_BYTES: usize = 512 * 1024;
+/// Maximum size of a frame of a snapshot or a slot export. One record can be as large as a write.
+const RECORDS_FRAME_MAX: usize = (2 << 30) + wire::FRAME_MAX;
 /// Capacity of a connection's outbound queue, in frames.
 pub(crate) const OUTBOUND_MAX: usize = 8;
 /// Timeout for connecting and for each step of a handshake.
@@ -114,6 +116,28 @@ pub(crate) trait ByteStream: Stream<Item = Result<Bytes>> + Unpin + Send {}
 
 impl<S: Stream<Item = Result<Bytes>> + Unpin + Send> ByteStream for S {}
 
+/// Like [`wire::decode`], up to [`RECORDS_FRAME_MAX`]. The buffer grows only as a large frame arrives.
+pub(crate) fn decode_records<M: DeserializeOwned>(
+    buffer: &mut BytesMut,
+) -> Result<Option<M>, InvalidFrame> {
+    match wire::decode(buffer) {
+        Err(InvalidFrame::TooLong(length)) if length <= RECORDS_FRAME_MAX => {
+            let end = size_of::<u32>() + length;
+            let Some(body) = buffer.get(size_of::<u32>()..end) else { return Ok(None) };
+            let message = postcard::from_bytes(body).map_err(InvalidFrame::Malformed)?;
+            // The stream must not keep the large allocation.
+            *buffer = BytesMut::from(&buffer[end..]);
+            Ok(Some(message))
+        }
+        decoded => decoded,
+    }
+}
+
+/// Cuts a frame into pieces, so that a queue with few places holds few large frames.
+pub(crate) fn pieces(frame: &Bytes) -> Vec<Bytes> {
+    frame.chunks(2 * FRAME_BYTES).map(|piece| frame.slice_ref(piece)).collect()
+}
+
 /// Decodes messages from an HTTP body.
 pub(crate) struct Frames<S> {
     body: S,
@@ -131,8 +155,20 @@ impl<S: ByteStream> Frames<S> {
 
     /// Returns the next message. Cancel-safe.
     pub(crate) async fn next<M: DeserializeOwned>(&mut self) -> Result<M> {
+        self.next_with(wire::decode::<M>).await
+    }
+
+    /// Like [`Self::next`], for a message that can have a record of any size.
+    pub(crate) async fn next_records<M: DeserializeOwned>(&mut self) -> Result<M> {
+        self.next_with(decode_records::<M>).await
+    }
+
+    async fn next_with<M>(
+        &mut self,
+        decode: fn(&mut BytesMut) -> Result<Option<M>, InvalidFrame>,
+    ) -> Result<M> {
         loop {
-            if let Some(message) = wire::decode(&mut self.buffer)? {
+            if let Some(message) = decode(&mut self.buffer)? {
                 return Ok(message);
             }
             let received = tokio::select! {

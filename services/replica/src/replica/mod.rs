@@ -12,6 +12,7 @@ mod follower_spans;
 pub(crate) mod key_counts;
 pub(crate) mod metrics;
 mod partition;
+mod pause;
 pub(crate) mod read;
 pub(crate) mod read_limits;
 pub(crate) mod ready;

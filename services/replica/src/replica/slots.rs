@@ -15,7 +15,7 @@ use crate::groups::rpc::{
 };
 use crate::groups::{Group, Groups};
 use crate::view::{RoleState, View};
-use crate::write::{AckOutcome, WriteError, WriteResponder};
+use crate::write::{AckOutcome, PendingWrite, WriteError, WriteResponder};
 
 impl View {
     /// Returns the claim of a restored group that has not logged its slot table yet.
@@ -197,6 +197,27 @@ impl ReplicaHandle {
             SendTimeoutError::Timeout(_) => WriteError::Overloaded,
             SendTimeoutError::Closed(_) => WriteError::Stopped,
         })?;
+        Self::slot_command_outcome(pending, deadline).await
+    }
+
+    /// Like [`Self::slot_command`], for one that may span log entries, and so must end a pause.
+    pub(crate) async fn spanning_slot_command(
+        &self,
+        command: SlotCommand,
+        deadline: Instant,
+    ) -> Result<Position, WriteError> {
+        let resume = self.pause_writes().await?.resume;
+        let (responder, pending) = WriteResponder::new();
+        resume
+            .send(Proposal::Slots(Box::new(command), responder))
+            .map_err(|_| WriteError::Overloaded)?;
+        Self::slot_command_outcome(pending, deadline).await
+    }
+
+    async fn slot_command_outcome(
+        pending: PendingWrite,
+        deadline: Instant,
+    ) -> Result<Position, WriteError> {
         let acked = timeout_at(deadline.into(), pending.acked).await.map(Result::ok).ok().flatten();
         let position = pending.accepted.get().map(|accepted| accepted.position);
         match (acked.transpose()?, position) {

@@ -17,7 +17,7 @@ use crate::driver::Input;
 use crate::log::parts::SPLIT_ABOVE_BYTES;
 use crate::log::pins::RESUME_TIMEOUT;
 use crate::peer::copy::{CopyFrame, CopyRequest, ResumePoint};
-use crate::peer::{FRAME_BYTES, PeerError, Result};
+use crate::peer::{FRAME_BYTES, PeerError, Result, pieces};
 use crate::replica::Shared;
 use crate::store::edits::{is_unresolved, resolve_from_snapshot};
 use crate::store::engine::{Applied, DecodedEntry, Engine, EngineError, Snapshot};
@@ -83,7 +83,10 @@ impl<'a> SnapshotSender<'a> {
     }
 
     async fn send_frame(&self, frame: Bytes) -> Result<()> {
-        self.outbound.send(frame).await.map_err(|_| PeerError::Closed)
+        for piece in pieces(&frame) {
+            self.outbound.send(piece).await.map_err(|_| PeerError::Closed)?;
+        }
+        Ok(())
     }
 
     async fn send_single_snapshot(&mut self, snapshot: Arc<dyn Snapshot>) -> Result<Head> {

@@ -38,6 +38,7 @@ mod redis_every_node;
 mod redis_eviction;
 mod redis_group;
 mod redis_large;
+mod redis_large_values;
 mod redis_long_commands;
 mod redis_memory;
 mod redis_mirror;

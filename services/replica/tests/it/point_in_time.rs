@@ -15,6 +15,7 @@ use crate::cluster_fixture::Cluster;
 use crate::redis_client::prepare_cluster;
 use crate::redis_edits::has_logged_edits;
 use crate::redis_large::{await_used_bytes_below, contents, fill, fill_all, lead, prepare_group};
+use crate::redis_large_values::{STORE, STORED};
 use crate::redis_spanning::{ABSENT, PRESENT, WRITE};
 use crate::slots::{move_slots, prepared, settled, start};
 use crate::support::{http, send_until_ok};
@@ -359,4 +360,17 @@ async fn edits_of_pages_in_base_are_restored_up_to_target() {
         assert_eq!(contents(&mut client).await, expected);
         fill_all(&mut client, 600..750).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn value_that_spans_frames_of_base_is_restored() {
+    let mut source = prepare_group(1).await;
+    source.launch().await;
+    lead(&source, 0).await.expect(&[("MSET a 1 z 2", "+OK"), STORE]).await;
+    let mut archive = Archive::base(&source, 0).await;
+    let until_ms = archive.sync(&source, 0).await.to_string();
+    let mut restored = prepare_group(1).await;
+    archive.restore(&restored.dir(0), &["--until-ms", &until_ms]).unwrap();
+    restored.launch().await;
+    lead(&restored, 0).await.expect(&[STORED, ("MGET a z", "*2 $1 1 $1 2")]).await;
 }

@@ -16,6 +16,7 @@ use crate::redis_large::{
 };
 use crate::redis_spanning::{ABSENT, PRESENT, WRITE};
 use crate::slots::{move_slots, prepared, settled};
+use crate::streams::events;
 use crate::support::{http, send, send_until_ok};
 
 async fn snapshot(cluster: &Cluster, query: &str) -> String {
@@ -266,4 +267,19 @@ async fn salvage_keeps_write_that_spans_entries_entirely_or_not_at_all() {
         cluster.launch().await;
         lead(&cluster, 0).await.expect(&[expected, ("INCR later", ":2")]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn string_and_element_above_4_mib_reach_feed_and_backup() {
+    let (source, mut client) = start_group(1).await;
+    let copy = r#"EVAL "return redis.call('hset', 'hash', 'f', redis.call('get', 'large'))" 0"#;
+    client.expect(&[("SETRANGE large 4199999 x", ":4200000"), (copy, ":1")]).await;
+    let feed = events(&source.url(0, "/v1/changes?prefix=large&from=0:0"), None, 1).await;
+    assert_eq!(feed[0].1["changes"][0]["value_base64"].as_str().unwrap().len(), 5_600_000);
+    let mut cluster = prepare_group(1).await;
+    let restored = restore(&snapshot(&source, "").await, &cluster.dir(0));
+    assert!(restored.status.success(), "{restored:?}");
+    cluster.launch().await;
+    let lengths = [("STRLEN large", ":4200000"), ("HSTRLEN hash f", ":4200000")];
+    lead(&cluster, 0).await.expect(&lengths).await;
 }

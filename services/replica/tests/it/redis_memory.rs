@@ -9,7 +9,7 @@ use crate::redis_large::start_group;
 const STORE_VALUE: (&str, &str) = ("SETRANGE value 3999999 x", ":4000000");
 
 /// Sends a request that is too long for an inline command.
-async fn call(client: &mut RedisClient, words: &[&str]) -> String {
+pub(crate) async fn call(client: &mut RedisClient, words: &[&str]) -> String {
     let words = words.iter().map(|word| Reply::Bulk(Bytes::copy_from_slice(word.as_bytes())));
     let mut request = Vec::new();
     Reply::Array(words.collect()).encode(Protocol::Resp2, &mut request);

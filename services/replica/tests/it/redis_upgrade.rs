@@ -88,6 +88,8 @@ async fn write_spans_entries_only_after_last_member_is_upgraded() {
     let mut client = lead(&cluster, 0).await;
     let error = "-ERR the changes would exceed 6291456 bytes; nothing was changed (upgrade";
     client.expect(&[(WRITE, error), ABSENT]).await;
+    let error = "-ERR the value would exceed 4194304 bytes; nothing was changed (upgrade";
+    client.expect(&[("SETRANGE large 4194304 x", error), ("EXISTS large", ":0")]).await;
     cluster.run(2).await;
     assert_eq!(cluster.put(0, "joined?ack=all", "1").await.status, 200);
     client.expect(&[(WRITE, ":1"), PRESENT]).await;

@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 
 use super::block::{BLOCK_ENTRIES, Block, Slot};
 use super::{ENTRY_TREE, StreamId, decode, encode};
+use crate::ITEM_BYTES;
 use crate::collections::tree::{Item, Root, Tree};
 use crate::collections::{ElementStore, corrupt};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::keyspace::Keyspace;
-use crate::{ITEM_BYTES, MAX_VALUE_BYTES};
 
 pub(crate) const ENTRY_TAG: u8 = b's';
 const ROOT_SUBKEY: &[u8] = b"r";
@@ -245,9 +245,7 @@ impl StreamEntries {
         fields: &[Bytes],
     ) -> Result<()> {
         let content_bytes: usize = fields.iter().map(Bytes::len).sum();
-        if content_bytes > MAX_VALUE_BYTES {
-            return Err(Error::too_large("the stream entry", MAX_VALUE_BYTES));
-        }
+        keyspace.check_size("the stream entry", content_bytes)?;
         if self.index.tail.is_full() {
             self.seal_tail(keyspace)?;
         }

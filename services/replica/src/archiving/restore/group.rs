@@ -44,12 +44,22 @@ pub(super) struct GroupReplay {
     /// The time of the last replayed entry.
     pub(super) time_ms: u64,
     pub(super) parts: LeadingParts,
+    /// The leading bytes of the value of the next record in the base.
+    pub(super) value_parts: Vec<Bytes>,
 }
 
 impl GroupReplay {
     pub(super) fn add(&mut self, content: Content, skew: Skew, limit: &Limit) -> Result<()> {
         match (self.phase, content) {
+            (Phase::Loading(_), Content::ValuePart(part)) => self.value_parts.push(part),
             (Phase::Loading(count), Content::Records(mut records)) => {
+                if !self.value_parts.is_empty()
+                    && let Some((_, record)) = records.first_mut()
+                {
+                    self.value_parts.push(record.value.clone());
+                    let value: Vec<u8> = std::mem::take(&mut self.value_parts).concat();
+                    record.value = value.into();
+                }
                 self.phase = Phase::Loading(count + records.len() as u64);
                 for (_, record) in &mut records {
                     convert_expiry(record, skew);

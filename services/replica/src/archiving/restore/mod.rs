@@ -162,7 +162,16 @@ impl StoreReplay<'_> {
         }
         let phase = Phase::Loading(0);
         let parts = LeadingParts::default();
-        self.groups.push(GroupReplay { name, engine, slots, applied, phase, time_ms: 0, parts });
+        self.groups.push(GroupReplay {
+            name,
+            engine,
+            slots,
+            applied,
+            phase,
+            time_ms: 0,
+            parts,
+            value_parts: Vec::new(),
+        });
         Ok(())
     }
 
