@@ -238,6 +238,15 @@ pub struct Output {
 }
 
 impl Output {
+    /// Returns whether the time limit or `SCRIPT KILL` has ended a command.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_aborted(&self) -> bool {
+        self.errors.iter().any(crate::deadline::is_abort)
+    }
+
     /// Moves the slow commands to the slow log, with their client's address and name.
     ///
     /// This item is internal to Quartet.

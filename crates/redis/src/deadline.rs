@@ -13,6 +13,9 @@ use crate::kind::Kind;
 /// A command is not cancelled before this time, so that short ones complete during a drain.
 const CANCELLATION_GRACE: Duration = Duration::from_millis(250);
 
+const TIMED_OUT: &str = "ERR the command exceeded its time limit; nothing was changed";
+const KILLED: &str = "ERR Script killed by user with SCRIPT KILL... nothing was changed";
+
 /// Returns whether the node cancels its long commands of [`Kind::Read`] or [`Kind::Write`].
 pub(crate) type Cancellation = Arc<dyn Fn(Kind) -> bool + Send + Sync>;
 
@@ -40,6 +43,11 @@ pub(crate) fn needs_own_thread() -> Error {
     Error::fatal("TRYAGAIN the command needs a thread of its own")
 }
 
+/// Returns whether `error` reports the time limit or `SCRIPT KILL`.
+pub(crate) fn is_abort(error: &Error) -> bool {
+    error.is_fatal && [TIMED_OUT, KILLED].into_iter().any(|text| error.message().contains(text))
+}
+
 pub(crate) fn not_busy() -> Error {
     Error::new("NOTBUSY No scripts in execution right now.")
 }
@@ -60,9 +68,7 @@ impl Deadline {
             return Err(needs_own_thread());
         }
         let setting = self.setting;
-        Err(Error::fatal(format_args!(
-            "ERR the command exceeded its time limit; nothing was changed (see {setting})"
-        )))
+        Err(Error::fatal(format_args!("{TIMED_OUT} (see {setting})")))
     }
 }
 
@@ -78,9 +84,7 @@ pub(crate) struct LongCommand {
 impl LongCommand {
     fn check(&self, now: Instant) -> Result<()> {
         if self.is_killed.load(Relaxed) {
-            return Err(Error::fatal(
-                "ERR Script killed by user with SCRIPT KILL... nothing was changed",
-            ));
+            return Err(Error::fatal(KILLED));
         }
         if now > self.cancellable_at
             && self.cancellation.as_ref().is_some_and(|is_cancelled| is_cancelled(self.kind))
@@ -139,5 +143,19 @@ impl LongCommands {
         };
         script.is_killed.store(true, Relaxed);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn script_cannot_imitate_abort() {
+        for text in [KILLED, TIMED_OUT] {
+            assert!(is_abort(&Error::fatal(text)));
+            assert!(!is_abort(&Error::new(text)));
+        }
+        assert!(!is_abort(&Error::out_of_memory()));
     }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replication::AckLevel;
+use replication::command::Change;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -22,6 +23,9 @@ use crate::write::{Effects, PendingWrite, State, WriteError, WriteResponder};
 pub(crate) trait BlockingProcedure: Send + Sync {
     /// Runs the operation. The driver may discard the result.
     fn attempt(&self, state: &mut dyn State, now_ms: u64) -> Result<Attempt, WriteError>;
+
+    /// Returns the changes that [`Self::attempt`] would make, and records no reply.
+    fn dry_run(&self, state: &mut dyn State, now_ms: u64) -> Result<Vec<Change>, WriteError>;
 
     /// Returns whether `key`, which has changed, meets the condition of its [`AwaitedKey`].
     fn is_ready(&self, state: &mut dyn State, key: &Bytes) -> Result<bool, EngineError>;

@@ -69,10 +69,7 @@ impl<'a> Appended<'a> {
         if self.driver.turn.entry.has_key_with_prefix(prefix) {
             self.driver.seal_shared_entry();
         }
-        let Driver { tail, core, engine, .. } = &mut *self.driver;
-        let unapplied = tail.unapplied();
-        let visible = core.head().position;
-        View { unapplied, visible, ..View::empty(Arc::clone(engine)) }
+        self.driver.appended_view()
     }
 }
 
@@ -89,7 +86,7 @@ impl State for Appended<'_> {
 
     fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
         let view = self.view(&range.prefix);
-        self.driver.misses.list(&view, range, self.now_ms)
+        self.driver.try_list(&view, range, self.now_ms)
     }
 
     fn position(&self) -> Position {
@@ -114,11 +111,18 @@ impl State for Appended<'_> {
     }
 
     fn append_step(&mut self, effects: Effects) -> Result<bool, WriteError> {
+        self.driver.find_misses_of_waiters(&effects.changes, self.now_ms)?;
+        let was_collecting = self.driver.misses.is_collecting();
         self.driver.misses.forbid_retry();
         let has_changes = !effects.changes.is_empty();
         self.driver.append_effects(effects, Placement::SharedEntry)?;
         self.has_steps |= has_changes;
-        Ok(self.driver.serve_waiters_between_steps(self.now_ms))
+        let may_continue = self.driver.serve_waiters_between_steps(self.now_ms);
+        if was_collecting && self.has_steps {
+            // A step that misses ends the procedure, and its connection submits the rest again.
+            self.driver.misses.start_collecting();
+        }
+        Ok(may_continue)
     }
 
     fn is_full(&self) -> bool {
@@ -127,6 +131,13 @@ impl State for Appended<'_> {
 }
 
 impl Driver {
+    /// Returns the records after all sealed entries.
+    pub(super) fn appended_view(&self) -> View {
+        let unapplied = self.tail.unapplied();
+        let visible = self.core.head().position;
+        View { unapplied, visible, ..View::empty(Arc::clone(&self.engine)) }
+    }
+
     /// Returns the live record of `key`.
     pub(super) fn current(
         &mut self,

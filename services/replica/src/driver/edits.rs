@@ -14,7 +14,7 @@ use super::shared_entry::size_of_changes;
 use super::{Driver, Result};
 use crate::log::annotation::Annotation;
 use crate::log::edits::{encode, key_of};
-use crate::store::edits::{has_unresolved, newest_record, resolve_after_tail, resolved_bytes};
+use crate::store::edits::{has_unresolved, resolve_after_tail, resolved_bytes};
 use crate::store::engine::DecodedEntry;
 use crate::view::Quarantine;
 
@@ -53,8 +53,15 @@ impl Driver {
         {
             let epoch = self.core.epoch();
             return encode(changes, annotation, &mut |key| {
+                let record = match self.tail.newest(key) {
+                    Some((_, record)) => record.cloned()?,
+                    None => self.engine.get_in_memory(key).ok()??,
+                };
+                // The replicas would probably read it from their disks too, and acknowledge late.
+                if self.misses.is_cold_page(key, &record) {
+                    return None;
+                }
                 // If this node's copy of an older page had diverged, the edit would fail on all others.
-                let record = newest_record(&self.tail, &*self.engine, key)?;
                 (record.version.epoch == epoch).then_some(record.value)
             });
         }

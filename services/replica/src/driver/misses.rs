@@ -6,17 +6,20 @@
 //! **Invariant:** a write that is set aside has appended nothing.
 //! **Invariant:** retries end. The last attempt waits for the disk in the driver.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use redis::elements::is_page_key;
+use replication::Index;
 use replication::command::{Change, Record};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::input::Retries;
 use super::shared_entry::key_of;
 use super::{Driver, INBOX_MAX, Proposal, Result};
-use crate::store::engine::{Engine, EngineError};
+use crate::store::engine::EngineError;
 use crate::view::{Page, Range, View};
 use crate::write::{Action, Write, WriteResponder};
 
@@ -24,6 +27,10 @@ use crate::write::{Action, Write, WriteResponder};
 pub(super) const RETRIES_MAX: u32 = 128;
 /// Maximum number of threads that load records.
 const LOADERS_MAX: usize = 32;
+/// Maximum number of pages that are remembered between their miss and their next change.
+const COLD_PAGES_MAX: usize = 4096;
+/// The time after a miss during which the driver expects further ones.
+const MISSES_EXPECTED_FOR: Duration = Duration::from_secs(600);
 
 /// A read that has missed.
 pub(super) enum Miss {
@@ -34,6 +41,9 @@ pub(super) enum Miss {
 pub(super) struct Misses {
     /// The misses of the current attempt. `None` while reads wait for the disk.
     found: Option<Vec<Miss>>,
+    last_miss_at: Option<Instant>,
+    /// The tree pages that have missed, with the end of the log at that time.
+    cold_pages: BTreeMap<Bytes, Index>,
     /// Each write that is set aside holds a reference.
     loaders: Arc<Semaphore>,
     proposals: mpsc::WeakSender<Proposal>,
@@ -42,7 +52,21 @@ pub(super) struct Misses {
 impl Misses {
     pub(super) fn new(proposals: &mpsc::Sender<Proposal>) -> Self {
         let loaders = Arc::new(Semaphore::new(LOADERS_MAX));
-        Self { found: None, loaders, proposals: proposals.downgrade() }
+        Self {
+            found: None,
+            last_miss_at: None,
+            cold_pages: BTreeMap::new(),
+            loaders,
+            proposals: proposals.downgrade(),
+        }
+    }
+
+    pub(super) const fn is_collecting(&self) -> bool {
+        self.found.is_some()
+    }
+
+    pub(super) fn start_collecting(&mut self) {
+        self.found = Some(Vec::new());
     }
 
     pub(super) fn has_missed(&self) -> bool {
@@ -61,29 +85,16 @@ impl Misses {
         self.found.take().filter(|found| !found.is_empty())
     }
 
-    /// Records a miss. All later reads of the attempt fail too, but their misses are loaded with it.
-    fn check<T>(
-        &mut self,
-        result: Result<T, EngineError>,
-        miss: impl FnOnce() -> Miss,
-    ) -> Result<T, EngineError> {
-        if let (Err(EngineError::NotInMemory), Some(found)) = (&result, &mut self.found) {
-            found.push(miss());
-        }
-        if self.has_missed() { Err(EngineError::NotInMemory) } else { result }
+    /// Returns whether this version of a page has come from the disk.
+    pub(super) fn is_cold_page(&self, key: &[u8], record: &Record) -> bool {
+        self.cold_pages.get(key).is_some_and(|missed_at| record.version.index <= *missed_at)
     }
 
-    pub(super) fn list(
-        &mut self,
-        view: &View,
-        range: &Range,
-        now_ms: u64,
-    ) -> Result<Page, EngineError> {
-        let engine = &view.engine;
-        let snapshot =
-            if self.found.is_some() { engine.snapshot_in_memory()? } else { engine.snapshot()? };
-        let page = view.list_in(&*snapshot, range, now_ms).map(|(page, _)| page);
-        self.check(page, || Miss::Range(range.clone()))
+    fn record_cold_page(&mut self, key: &[u8], missed_at: Index) {
+        if self.cold_pages.len() >= COLD_PAGES_MAX {
+            self.cold_pages.clear();
+        }
+        self.cold_pages.insert(Bytes::copy_from_slice(key), missed_at);
     }
 }
 
@@ -101,8 +112,54 @@ impl Driver {
 
     /// Like [`Self::stored_record`], but records a miss during an attempt.
     pub(super) fn try_stored_record(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
-        let record = self.newest_record(key, self.misses.found.is_none());
-        self.misses.check(record, || Miss::Key(key.clone()))
+        self.try_read(
+            |driver, may_wait| driver.newest_record(key, may_wait),
+            || Miss::Key(key.clone()),
+        )
+    }
+
+    /// Lists a range of `view`, and records a miss during an attempt.
+    pub(super) fn try_list(
+        &mut self,
+        view: &View,
+        range: &Range,
+        now_ms: u64,
+    ) -> Result<Page, EngineError> {
+        let engine = &view.engine;
+        let list = |_: &Self, may_wait: bool| -> Result<Page, EngineError> {
+            let snapshot =
+                if may_wait { engine.snapshot()? } else { engine.snapshot_in_memory()? };
+            view.list_in(&*snapshot, range, now_ms).map(|(page, _)| page)
+        };
+        self.try_read(list, || Miss::Range(range.clone()))
+    }
+
+    /// After a miss, all later reads of the attempt fail too, but their misses are loaded with it.
+    /// Outside an attempt, `read` runs again and may wait.
+    fn try_read<T>(
+        &mut self,
+        read: impl Fn(&Self, bool) -> Result<T, EngineError>,
+        miss: impl FnOnce() -> Miss,
+    ) -> Result<T, EngineError> {
+        let result = read(self, false);
+        if matches!(result, Err(EngineError::NotInMemory)) {
+            self.misses.last_miss_at = Some(self.clock.now());
+            let miss = miss();
+            if let Miss::Key(key) = &miss
+                && is_page_key(key)
+            {
+                self.misses.record_cold_page(key, self.core.head().index());
+            }
+            let Some(found) = &mut self.misses.found else { return read(self, true) };
+            found.push(miss);
+        }
+        if self.misses.has_missed() { Err(EngineError::NotInMemory) } else { result }
+    }
+
+    /// Returns whether the current write can be set aside, and a read has missed recently.
+    pub(super) fn expects_misses(&self) -> bool {
+        let is_recent = |at: Instant| self.clock.now() < at + MISSES_EXPECTED_FOR;
+        self.misses.is_collecting() && self.misses.last_miss_at.is_some_and(is_recent)
     }
 
     /// Evaluates a write and registers it for its ack level, or sets it aside.
@@ -161,13 +218,16 @@ impl Driver {
         let Some(proposals) = self.misses.proposals.upgrade() else { return };
         let deadline = Some(retries.deadline.unwrap_or_else(|| self.retry_deadline()));
         let loaders = Arc::clone(&self.misses.loaders);
-        let engine = Arc::clone(&self.engine);
+        // A scan must skip the same deleted and expired records as in the driver.
+        let view = self.appended_view();
+        let now_ms = self.time.now_ms();
         drop(runtime::spawn("retry_write", async move {
             let permit = loaders.acquire().await;
             if proposals.is_closed() {
                 return;
             }
-            let loaded = crate::blocking::run("load_records", move || load(engine, &misses)).await;
+            let loaded =
+                crate::blocking::run("load_records", move || load(&view, &misses, now_ms)).await;
             drop(permit);
             // The driver handles a failure when it repeats the read.
             let count = if loaded.is_ok() { retries.count + 1 } else { RETRIES_MAX };
@@ -177,12 +237,11 @@ impl Driver {
     }
 }
 
-fn load(engine: Arc<dyn Engine>, misses: &[Miss]) -> Result<(), EngineError> {
-    let view = View::empty(engine);
+fn load(view: &View, misses: &[Miss], now_ms: u64) -> Result<(), EngineError> {
     for miss in misses {
         match miss {
-            Miss::Key(key) => drop(view.get(key)?),
-            Miss::Range(range) => drop(view.list(range, 0)?),
+            Miss::Key(key) => drop(view.engine.get(key)?),
+            Miss::Range(range) => drop(view.list(range, now_ms)?),
         }
     }
     Ok(())

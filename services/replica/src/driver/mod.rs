@@ -12,6 +12,7 @@ mod core;
 mod deletions;
 mod disk_latency;
 mod disk_space;
+mod dry_run;
 mod edits;
 mod eviction;
 mod full_disk;

@@ -93,7 +93,7 @@ impl Pause {
             }
             Self::Ending(write) => Some(*write),
         };
-        if let Some(Proposal::Write(_, responder)) = write {
+        if let Some(Proposal::Write(_, responder) | Proposal::Slots(_, responder)) = write {
             let _ = responder.reply.send(Err(WriteError::Overloaded));
         }
     }
@@ -112,11 +112,7 @@ impl Driver {
             return;
         }
         self.seal_shared_entry();
-        let view = View {
-            unapplied: self.tail.unapplied(),
-            visible: self.core.head().position,
-            ..View::empty(Arc::clone(&self.engine))
-        };
+        let view = self.appended_view();
         let guard = self.report_pause(PauseStatus::Active);
         let (resume, write) = oneshot::channel();
         if request.send(Ok(PausedWrites { view, now_ms, resume })).is_ok() {

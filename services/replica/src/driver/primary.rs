@@ -326,6 +326,7 @@ impl Driver {
                     let outcome = Outcome::Written { replayed: false, reply: effects.reply };
                     return Ok(AcceptedWrite { position: self.newest_position(), outcome });
                 }
+                self.find_misses_of_waiters(&effects.changes, now_ms)?;
                 effects
             }
         };

@@ -59,6 +59,17 @@ impl<T> WaitQueues<T> {
         self.queues.contains_key(key)
     }
 
+    pub(super) fn get(&self, id: WaiterId) -> Option<&T> {
+        self.waiters.get(&id).map(|waiter| &waiter.value)
+    }
+
+    /// Returns up to `limit` queues of `key`, each with up to `limit` of its oldest waiters.
+    pub(super) fn oldest_of_queues(&self, key: &Bytes, limit: usize) -> Vec<Vec<WaiterId>> {
+        let Some(queues) = self.queues.get(key) else { return Vec::new() };
+        let queues = queues.values().take(limit);
+        queues.map(|queue| queue.iter().copied().take(limit).collect()).collect()
+    }
+
     /// Adds a waiter to the end of the queues of `keys`.
     pub(super) fn push(&mut self, value: T, keys: Vec<AwaitedKey>, deadline: Option<Instant>) {
         self.last_id.0 += 1;

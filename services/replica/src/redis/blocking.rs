@@ -14,6 +14,7 @@ use chassis::connections::{Consumption, Listing, Resource};
 use chassis::progress::Cause;
 use mutex::Mutex;
 use redis::{Batch, Error, Kind, Output, Reply, Unblock, Wait};
+use replication::command::Change;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -69,7 +70,7 @@ pub(super) enum Next {
     Reply(Output),
     /// This node cannot serve workers, so the client must look for another one.
     ReplyAndClose(Output),
-    /// The node has rejected the command for a reason that passes soon.
+    /// The node has rejected the command for a reason that passes soon, or its element has gone.
     WaitAgain,
     /// The command has changed nothing, and its connection is closing.
     Cancelled,
@@ -219,6 +220,15 @@ impl BlockingCommand {
         let result = span.instrument(acknowledged).await;
         server.metrics.observe(Kind::Write, replica.shared.clock.now() - started);
         let result = match result {
+            Ok(_) if output.output.has_long_write => {
+                match Box::pin(server.run_long_write(&self.batch, 0)).await {
+                    // Another client has taken the element meanwhile.
+                    Ok(rerun) if rerun.wait.as_ref().is_some_and(|wait| wait.is_blocked) => {
+                        return Next::WaitAgain;
+                    }
+                    result => result,
+                }
+            }
             Ok(_) => Ok(output.output),
             Err(error) if self.may_retry(&error) => return Next::WaitAgain,
             Err(error) => Err(write_error(error)),
@@ -283,6 +293,11 @@ impl BlockingProcedure for BlockingCommand {
         }
         *self.output.lock() = Some(output);
         Ok(Attempt::Done(effects))
+    }
+
+    fn dry_run(&self, state: &mut dyn State, now_ms: u64) -> Result<Vec<Change>, WriteError> {
+        let (_, effects) = self.server.run_commands(&self.batch, 0, state, now_ms)?;
+        Ok(effects.changes)
     }
 
     fn is_ready(&self, state: &mut dyn State, key: &Bytes) -> Result<bool, EngineError> {

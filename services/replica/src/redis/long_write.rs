@@ -1,5 +1,7 @@
 //! Runs a write that is too long for the driver on a blocking thread, while the driver
 //! [pauses](crate::driver::PausedWrites) all other writes. Reads go on meanwhile.
+//!
+//! A miss ends the pause. A dry run then loads the write's records, and the write starts again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,8 +14,7 @@ use mutex::Mutex;
 use redis::{Batch, Error, Output, Reply};
 use replication::command::{Change, Record};
 use replication::{Index, Position};
-use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::sleep;
 
 use super::Server;
 use super::execute::{ChargedOutput, RETRY_DELAY, write_error};
@@ -21,13 +22,20 @@ use super::store::Published;
 use crate::driver::{PausedWrites, Proposal};
 use crate::log::parts::SPLIT_ABOVE_BYTES;
 use crate::store::engine::EngineError;
-use crate::view::{Page, Range};
+use crate::view::{Page, Range, View};
 use crate::write::{
     Action, Effects, PendingWrite, Placement, Procedure, State, Write, WriteError, WriteResponder,
 };
 
 /// The replication rate that the wait for a write's ack level allows for.
 const MIN_BYTES_PER_SECOND: usize = 1 << 20;
+
+/// The reaction of an attempt to a read that needs the disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnMiss {
+    Fail,
+    Wait,
+}
 
 /// A write that has been passed to the driver.
 struct Submitted {
@@ -50,8 +58,16 @@ impl Server {
         let replica = &self.replica;
         // It starts with the first failure, because an attempt can take much longer.
         let mut retry_deadline = None;
+        let mut on_miss = OnMiss::Fail;
         loop {
-            let error = match self.attempt_long_write(batch, from).await {
+            let error = match self.attempt_long_write(batch, from, on_miss).await {
+                Err(WriteError::Engine(EngineError::NotInMemory)) if on_miss == OnMiss::Fail => {
+                    if let Some(interrupted) = self.load_records(batch, from).await {
+                        return Ok(interrupted);
+                    }
+                    on_miss = OnMiss::Wait;
+                    continue;
+                }
                 Err(error) if error.is_transient() => error,
                 result => return result.map_err(write_error),
             };
@@ -63,29 +79,49 @@ impl Server {
         }
     }
 
-    /// Waits for a pause, behind any earlier long writes.
-    async fn pause_writes(&self) -> Result<PausedWrites, WriteError> {
-        let (request, mut granted) = oneshot::channel();
-        self.replica.submit(Proposal::Pause(request))?;
-        let mut deadline = self.replica.deadline_or_default(None);
-        loop {
-            if let Ok(paused) = timeout_at(deadline.into(), &mut granted).await {
-                return paused.map_err(|_closed| WriteError::Stopped)?;
-            }
-            deadline = self.replica.deadline_after_pause().ok_or(WriteError::Overloaded)?;
-        }
+    /// Runs the command without a pause and without an effect. Returns its output only if it was killed
+    /// or has timed out. The next attempt reports any other error.
+    async fn load_records(self: &Arc<Self>, batch: &Arc<Batch>, from: usize) -> Option<Output> {
+        let server = Arc::clone(self);
+        let batch = Arc::clone(batch);
+        let dry_run = move || -> Option<Output> {
+            let view = server.replica.view();
+            let now_ms = view.read_time_ms(server.replica.now_ms());
+            let mut state = server.paused_state(&view, now_ms, OnMiss::Wait).ok()?;
+            let (charged, _) = server.run_commands(&batch, from, &mut state, now_ms).ok()?;
+            Some(charged.output).filter(Output::is_aborted)
+        };
+        self.replica.shared.read_limits.dry_run(dry_run).await
+    }
+
+    fn paused_state<'a>(
+        &self,
+        view: &'a View,
+        now_ms: u64,
+        on_miss: OnMiss,
+    ) -> Result<PausedState<'a>, EngineError> {
+        let snapshot = match on_miss {
+            OnMiss::Fail => view.engine.snapshot_in_memory()?,
+            OnMiss::Wait => view.engine.snapshot()?,
+        };
+        Ok(PausedState {
+            records: Published { view, snapshot: Some(snapshot), now_ms, newest: Index::ZERO },
+            is_full: self.replica.shared.disk.is_low(),
+            touched_keys: BTreeSet::new(),
+        })
     }
 
     async fn attempt_long_write(
         self: &Arc<Self>,
         batch: &Arc<Batch>,
         from: usize,
+        on_miss: OnMiss,
     ) -> Result<Output, WriteError> {
-        let paused = self.pause_writes().await?;
+        let paused = self.replica.pause_writes().await?;
         let server = Arc::clone(self);
         let batch = Arc::clone(batch);
         let evaluated = crate::blocking::run("evaluate_long_write", move || {
-            server.evaluate(paused, &batch, from)
+            server.evaluate(paused, &batch, from, on_miss)
         });
         let Submitted { charged, pending, bytes, changes_charge } = evaluated.await?;
         let transfer_time = Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64);
@@ -101,14 +137,10 @@ impl Server {
         paused: PausedWrites,
         batch: &Batch,
         from: usize,
+        on_miss: OnMiss,
     ) -> Result<Submitted, WriteError> {
         let PausedWrites { view, now_ms, resume } = paused;
-        let snapshot = Some(view.engine.snapshot()?);
-        let mut state = PausedState {
-            records: Published { view: &view, snapshot, now_ms, newest: Index::ZERO },
-            is_full: self.replica.shared.disk.is_low(),
-            touched_keys: BTreeSet::new(),
-        };
+        let mut state = self.paused_state(&view, now_ms, on_miss)?;
         let (mut output, mut effects) = match self.run_commands(batch, from, &mut state, now_ms) {
             Err(WriteError::Engine(error)) if error.is_corruption() => {
                 self.replica.read_error(&view.engine, error);

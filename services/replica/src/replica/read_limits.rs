@@ -30,6 +30,7 @@ pub(crate) struct ReadLimits {
     pages: Arc<Semaphore>,
     slow_keys: Semaphore,
     discarded: Arc<Semaphore>,
+    dry_runs: Arc<Semaphore>,
     snapshots: Arc<Semaphore>,
     scripts: Arc<Semaphore>,
     long_reads: Arc<Semaphore>,
@@ -43,6 +44,7 @@ impl Default for ReadLimits {
             pages: Arc::new(Semaphore::new(MAX_PAGE_READS)),
             slow_keys: Semaphore::new(MAX_SLOW_KEY_READS),
             discarded: Arc::new(Semaphore::new(1)),
+            dry_runs: Arc::new(Semaphore::new(1)),
             snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOT_DOWNLOADS)),
             scripts: Arc::new(Semaphore::new(MAX_READ_ONLY_SCRIPTS)),
             long_reads: Arc::new(Semaphore::new(MAX_LONG_READS)),
@@ -66,6 +68,14 @@ impl ReadLimits {
     pub(crate) async fn slow_key<T>(&self, read: impl FnOnce() -> T) -> T {
         let _permit = self.slow_keys.acquire().await;
         read()
+    }
+
+    /// Runs `read`, which evaluates a long write and discards its changes, on a blocking thread.
+    pub(crate) async fn dry_run<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        run_blocking(&self.dry_runs, read).await
     }
 
     /// Runs `read`, which loads whole files of discarded writes, on a blocking thread.

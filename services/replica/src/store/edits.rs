@@ -35,7 +35,7 @@ pub(crate) fn resolved_bytes(entry: &DecodedEntry) -> usize {
 }
 
 /// Returns the record of `key` after all entries of the tail, if it is readable.
-pub(crate) fn newest_record(tail: &Tail, engine: &dyn Engine, key: &[u8]) -> Option<Record> {
+fn newest_record(tail: &Tail, engine: &dyn Engine, key: &[u8]) -> Option<Record> {
     match tail.newest(key) {
         Some((_, record)) => record.cloned(),
         None => engine.get(key).ok().flatten(),

@@ -246,3 +246,34 @@ async fn ttl_stands_still_for_readers_during_long_script() {
     eventually("the TTL decreases", async || reader.call("PTTL lock").await.unwrap() != ttl).await;
     node.stop().await;
 }
+
+/// Removes the files below `path` from the page cache. The engine may delete some meanwhile.
+#[cfg(target_os = "linux")]
+fn drop_cached_files(path: &std::path::Path) {
+    if let Ok(entries) = std::fs::read_dir(path) {
+        for entry in entries.flatten() {
+            drop_cached_files(&entry.path());
+        }
+    } else if let Ok(file) = std::fs::File::open(path) {
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_write_on_uncached_files_takes_effect_once() {
+    let (mut cluster, mut client) = crate::redis_large::start_group(1).await;
+    for key in ["b", "cold", "d"] {
+        client.expect(&[(format!("SETRANGE {key} 99999 x").as_str(), ":100000")]).await;
+    }
+    drop(client);
+    cluster.nodes[0].take().unwrap().stop().await;
+    cluster.run(0).await;
+    let mut client = lead(&cluster, 0).await;
+    client.expect(&[("EXISTS absent", ":0"), ("SET runs 0", "+OK")]).await;
+    drop_cached_files(&cluster.dir(0).join("state"));
+    let script = format!(
+        "EVAL \"redis.call('incr', 'runs') {DELAY} return redis.call('append', 'cold', 'y')\" 0"
+    );
+    client.expect(&[(script.as_str(), ":100001"), ("INCR runs", ":2")]).await;
+}

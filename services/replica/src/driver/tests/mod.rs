@@ -8,7 +8,7 @@ use std::sync::mpsc::SyncSender;
 
 use bytes::Bytes;
 use chassis::clock::Clock;
-use replication::command::{Change, Command, Space};
+use replication::command::{Change, Command, Record, Space};
 use replication::handshake::Hello;
 use replication::{AckLevel, Epoch, Index, MemberId, Position};
 use storage::Durable;
@@ -30,6 +30,7 @@ use crate::log::annotation::Annotation;
 use crate::log::edits::tests::{FIXTURE, NEW, OLD, PAGE, put};
 use crate::pubsub::Bus;
 use crate::store::apply::ApplyTask;
+use crate::store::engine::Engine as _;
 use crate::store::engine::memory::Memory;
 use crate::view::Quarantine;
 use crate::write::{
@@ -471,15 +472,35 @@ async fn requests_wake_no_task_that_waits_for_status() {
     assert!(node.handle.status.has_changed().unwrap());
 }
 
+fn logs_edit(driver: &Driver) -> bool {
+    let mut command = Command::Write { changes: vec![put(PAGE, NEW)] };
+    let annotation = Annotation { unix_ms: 0, deletion: None };
+    driver.encode_command(&mut command, &annotation) != annotation.encode_after(&command)
+}
+
+#[tokio::test]
+async fn page_that_has_missed_is_logged_whole_once() {
+    let mut node = Node::start().await;
+    let version = node.driver.newest_position();
+    let page = Record { version, expires_at_ms: None, content_type: None, value: OLD.into() };
+    let loaded = Arc::new(Memory::new("g"));
+    loaded.load(vec![(PAGE.into(), page)]).unwrap();
+    node.driver.engine = Arc::<Memory>::clone(&loaded);
+    assert!(logs_edit(&node.driver));
+    let cold = Memory::new("g");
+    drop(cold.hold(PAGE.into()));
+    node.driver.engine = Arc::new(cold);
+    node.driver.try_stored_record(&PAGE.into()).unwrap();
+    node.driver.engine = loaded;
+    assert!(!logs_edit(&node.driver));
+    node.driver.append_changes(vec![put(PAGE, OLD)]).unwrap();
+    assert!(logs_edit(&node.driver));
+}
+
 #[tokio::test]
 async fn pages_of_corrupt_engine_are_not_edited() {
     let mut node = Node::start().await;
     node.driver.append_changes(vec![put(PAGE, OLD)]).unwrap();
-    let logs_edit = |driver: &Driver| {
-        let mut command = Command::Write { changes: vec![put(PAGE, NEW)] };
-        let annotation = Annotation { unix_ms: 0, deletion: None };
-        driver.encode_command(&mut command, &annotation) != annotation.encode_after(&command)
-    };
     assert!(logs_edit(&node.driver));
     node.driver.start_quarantine(Quarantine::Corrupt(node.driver.applied));
     assert!(!logs_edit(&node.driver));

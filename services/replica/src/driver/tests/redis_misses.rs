@@ -9,13 +9,13 @@ use chassis::clock::Clock;
 use mutex::Mutex;
 use redis::{Access, Batch, Error, Output, Session, Shared, Topology};
 use replication::AckLevel;
-use replication::command::Record;
+use replication::command::{Change, Record};
 use tokio::sync::oneshot;
 
-use super::{Node, is_evaluated, key};
+use super::{Node, change, is_evaluated, key};
 use crate::blocking_write::{Attempt, AwaitedKey, BlockingProcedure, BlockingWrite};
-use crate::driver::Proposal;
 use crate::driver::misses::RETRIES_MAX;
+use crate::driver::{Proposal, Wakeup};
 use crate::store::engine::EngineError;
 use crate::write::{Action, Effects, PendingWrite, Placement, Procedure, State, WriteError};
 
@@ -138,6 +138,10 @@ impl BlockingProcedure for Pipeline {
         Ok(Attempt::Blocked { keys, timeout: None, registration: effects })
     }
 
+    fn dry_run(&self, state: &mut dyn State, _: u64) -> Result<Vec<Change>, WriteError> {
+        Ok(self.evaluate(state)?.changes)
+    }
+
     fn is_ready(&self, state: &mut dyn State, key: &Bytes) -> Result<bool, EngineError> {
         Ok(state.get(key)?.is_some())
     }
@@ -161,7 +165,14 @@ impl Node {
 
     /// Sends a command that misses, and waits for the key `jobs`.
     async fn block(&mut self) -> (Arc<Pipeline>, oneshot::Receiver<PendingWrite>) {
-        let pipeline = Pipeline::parse("BLPOP cold jobs 0");
+        self.block_with("BLPOP cold jobs 0").await
+    }
+
+    async fn block_with(
+        &mut self,
+        command: &str,
+    ) -> (Arc<Pipeline>, oneshot::Receiver<PendingWrite>) {
+        let pipeline = Pipeline::parse(command);
         let (claimed, receiver) = oneshot::channel();
         let procedure = Arc::clone(&pipeline);
         let arrived_at = self.driver.clock.now().into();
@@ -213,13 +224,12 @@ async fn blocking_command_takes_one_job_pushed_during_or_after_its_miss() {
         let mut node = Node::start().await;
         drop(node.hold_cold_key());
         let (pop, mut claimed) = node.block().await;
-        if is_pushed_during_miss {
-            node.call("RPUSH jobs a b").await;
+        if !is_pushed_during_miss {
             node.exhaust_retries().await;
-        } else {
-            node.exhaust_retries().await;
-            node.call("RPUSH jobs a b").await;
         }
+        let _push = node.send("RPUSH jobs a b").await;
+        node.exhaust_retries().await;
+        node.iterate(Wakeup::Event).await;
         assert!(is_evaluated(&claimed.try_recv().unwrap()));
         assert_eq!(pop.replies(), "*2 $4 jobs $1 a");
         assert_eq!(node.call("LLEN jobs").await, ":1");
@@ -235,4 +245,55 @@ async fn blocking_command_cancelled_during_its_miss_takes_nothing() {
     node.retry().await;
     assert_eq!(node.call("LLEN jobs").await, ":1");
     assert!(node.driver.waiters.is_empty());
+}
+
+#[tokio::test]
+async fn push_whose_waiter_would_miss_delays_no_other_write() {
+    let mut node = Node::start().await;
+    drop(node.hold_cold_key());
+    let (first, mut first_claimed) = node.block_with("BLPOP jobs 0").await;
+    let (second, _claimed) = node.block().await;
+    node.exhaust_retries().await;
+    let (_, push) = node.send("RPUSH jobs a b c").await;
+    assert_eq!(node.call("INCR other").await, ":1");
+    assert!(!node.has_appended("jobs"));
+    assert!(!is_evaluated(&push) && first_claimed.try_recv().is_err());
+    node.exhaust_retries().await;
+    assert_eq!(node.call("LPOP jobs").await, "$1 c");
+    assert_eq!(first.replies(), "*2 $4 jobs $1 a");
+    assert_eq!(second.replies(), "*2 $4 jobs $1 b");
+}
+
+/// Logs one step, and a second one if it can read the key `cold`.
+#[derive(Debug)]
+struct TwoSteps;
+
+impl Procedure for TwoSteps {
+    fn name(&self) -> &'static str {
+        "REDIS"
+    }
+
+    fn keys(&self) -> &[Bytes] {
+        &[]
+    }
+
+    fn run(&self, state: &mut dyn State, _: u64) -> Result<Effects, WriteError> {
+        state.append_step(Effects { changes: vec![change("first", 1)], ..Effects::default() })?;
+        if state.get(&key("cold")).is_ok() {
+            state.append_step(Effects {
+                changes: vec![change("second", 1)],
+                ..Effects::default()
+            })?;
+        }
+        Ok(Effects::default())
+    }
+}
+
+#[tokio::test]
+async fn miss_after_step_ends_procedure_and_keeps_step() {
+    let mut node = Node::start().await;
+    drop(node.hold_cold_key());
+    let pending = node.write_if(Vec::new(), Action::Run(Arc::new(TwoSteps))).await;
+    assert!(is_evaluated(&pending));
+    assert!(node.has_appended("first") && !node.has_appended("second"));
 }

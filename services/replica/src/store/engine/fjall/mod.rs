@@ -11,6 +11,7 @@
 //! Batches change only the write-back [`table`], because the log has them. A [`checkpoint`] writes
 //! them to fjall, and the log is not compacted beyond that point.
 
+mod block_scan;
 mod census;
 mod checkpoint;
 mod directories;

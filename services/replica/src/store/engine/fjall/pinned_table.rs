@@ -4,8 +4,9 @@
 use std::fs::File;
 use std::sync::{Arc, OnceLock};
 
-use fjall::{AbstractTree as _, Keyspace};
+use fjall::{AbstractTree as _, Keyspace, UserKey};
 use lsm_tree::table::block::BlockType;
+use lsm_tree::table::block::decoder::ParsedItem as _;
 use lsm_tree::table::filter::block::FilterBlock;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, GlobalTableId, InternalValue, SeqNo, Table};
@@ -69,6 +70,17 @@ impl PinnedTable {
             handle = seek(&self.index_block(handle, read)?, key)?;
         }
         self.block(handle, BlockType::Data, read).map(DataBlock::new)
+    }
+
+    /// Loads the block with the first item from `key` on, if there is one, and returns its last key.
+    pub(super) fn load_block(&self, key: &[u8], read: ReadAt) -> Result<Option<UserKey>, Miss> {
+        if key > self.last_key() {
+            return Ok(None);
+        }
+        let block = self.data_block(key, read)?;
+        let last = block.iter().next_back().ok_or(Miss)?;
+        let item: InternalValue = last.materialize(block.as_slice());
+        Ok(Some(item.key.user_key))
     }
 
     fn may_contain(&self, key: &[u8], hash: u64, read: ReadAt) -> Result<bool, Miss> {

@@ -9,7 +9,9 @@ use replication::command::{Record, Space};
 use replication::digest::Sum;
 
 use super::OpenDatabase;
-use super::page_cache::read_waiting;
+use super::block_scan::{BlockEnd, is_miss};
+use super::page_cache::{ReadAt, read_waiting};
+use super::pinned_table::PinnedTable;
 use super::range_scan::{RangeScan, ScanSource, Step, Steps};
 use super::slot::{self, Slot};
 use super::slow_disk::SlowDisk;
@@ -59,12 +61,34 @@ impl StoreSnapshot {
         let stored = &self.version.stored;
         let read_from_disk = || self.opened.read_stored(&self.version, key);
         if !stored.is_flushed {
+            self.preload(|read| stored.load_key(key, read))?;
             return self.slow_disk.read(read_from_disk);
         }
         match self.slow_disk.read_from_memory(|read| stored.try_get(key, read)) {
             Ok(value) => value.map(|value| slot::decode(key, &value)).transpose(),
             Err(_) if self.may_wait => self.slow_disk.wait(read_from_disk),
             Err(_) => Err(EngineError::NotInMemory),
+        }
+    }
+
+    /// Brings blocks into memory for a read by fjall, which reports those that are unreadable.
+    fn preload(&self, load: impl Fn(ReadAt) -> bool) -> Result<()> {
+        if !self.slow_disk.read_from_memory(&load) {
+            if !self.may_wait {
+                return Err(EngineError::NotInMemory);
+            }
+            self.slow_disk.wait(|| load(read_waiting));
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::preload`], for the next block of a scan.
+    fn load_block(&self, pinned: &PinnedTable, key: &[u8]) -> BlockEnd {
+        match self.slow_disk.read_from_memory(|read| pinned.load_block(key, read)) {
+            Err(_) if self.may_wait => {
+                Ok(self.slow_disk.wait(|| pinned.load_block(key, read_waiting)).ok().flatten())
+            }
+            loaded => loaded,
         }
     }
 
@@ -79,7 +103,8 @@ impl StoreSnapshot {
     /// Merges the dirty slots of a range into its stored records.
     fn merge(&self, start: Bytes, end: Bytes) -> Steps<'_> {
         let dirty = self.version.dirty.iter_from(&start);
-        let stored = self.version.stored.range(&self.opened.keyspace, start..end.clone());
+        let load = move |pinned: &PinnedTable, key: &[u8]| self.load_block(pinned, key);
+        let stored = self.version.stored.range(&self.opened.keyspace, start..end.clone(), load);
         let mut stored = stored.fuse().peekable();
         let mut dirty = dirty.take_while(move |slot| slot.key() < &end[..]).peekable();
         Box::new(std::iter::from_fn(move || {
@@ -105,18 +130,14 @@ impl ScanSource for StoreSnapshot {
     }
 
     fn walk(&self, start: Bytes, end: Bytes) -> Steps<'_> {
-        if !self.version.stored.is_flushed {
-            return self.slow_disk.read(|| self.merge(start, end));
-        }
         let stored = &self.version.stored;
-        if !self.slow_disk.read_from_memory(|read| stored.load_start(&start, &end, read)) {
-            if !self.may_wait {
-                return Box::new(std::iter::once(Err(EngineError::NotInMemory)));
-            }
-            // The scan reports an unreadable block.
-            self.slow_disk.wait(|| stored.load_start(&start, &end, read_waiting));
+        if stored.is_flushed {
+            return self.merge(start, end);
         }
-        self.merge(start, end)
+        match self.preload(|read| stored.load_start(&start, &end, read)) {
+            Ok(()) => self.slow_disk.read(|| self.merge(start, end)),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
     }
 
     fn hides_tombstones(&self) -> bool {
@@ -173,6 +194,9 @@ impl Snapshot for StoreSnapshot {
 }
 
 fn decode_pair(pair: fjall::Result<Pair>) -> Step {
+    if pair.as_ref().is_err_and(is_miss) {
+        return Err(EngineError::NotInMemory);
+    }
     let (key, Some(value)) = pair? else { return Ok(None) };
     Ok(Some((Bytes::copy_from_slice(&key), slot::decode(&key, &value)?)))
 }

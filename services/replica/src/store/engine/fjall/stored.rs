@@ -13,6 +13,7 @@ use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::{BoxedIterator, InternalValue};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::block_scan::{BlockEnd, BlockScan};
 use super::page_cache::{ReadAt, read_waiting};
 use super::pinned_table::{Miss, PinnedTable};
 
@@ -36,11 +37,9 @@ impl StoredState {
         let snapshot = database.snapshot();
         let is_flushed = keyspace.tree.get_highest_memtable_seqno().is_none();
         let mut runs: Vec<Vec<PinnedTable>> = Vec::new();
-        if is_flushed {
-            let version = keyspace.tree.current_version();
-            for run in version.iter_levels().flat_map(|level| level.iter()) {
-                runs.push(run.iter().map(|table| PinnedTable::new(keyspace, table)).collect());
-            }
+        let version = keyspace.tree.current_version();
+        for run in version.iter_levels().flat_map(|level| level.iter()) {
+            runs.push(run.iter().map(|table| PinnedTable::new(keyspace, table)).collect());
         }
         let bytes = keyspace.disk_space() + keyspace.tree.active_memtable().size();
         Arc::new(Self { snapshot, runs, is_flushed, bytes })
@@ -82,14 +81,24 @@ impl StoredState {
         Ok(None)
     }
 
+    /// Loads the blocks that a read of `key` needs, and returns whether that succeeded.
+    pub(super) fn load_key(&self, key: &[u8], read: ReadAt) -> bool {
+        self.search(key, |pinned, hash| pinned.get(key, hash, read)).is_ok()
+    }
+
     /// Loads the first block of a range in each run, and returns whether that succeeded.
     pub(super) fn load_start(&self, start: &[u8], end: &[u8], read: ReadAt) -> bool {
         let mut firsts = self.runs.iter().filter_map(|run| tables_within(run, start, end).first());
         firsts.all(|pinned| pinned.data_block(start, read).is_ok())
     }
 
-    /// Includes the tombstones if the state is flushed.
-    pub(super) fn range(&self, keyspace: &Keyspace, range: Range<Bytes>) -> Pairs<'_> {
+    /// Includes the tombstones, and calls `load` before each block, if the state is flushed.
+    pub(super) fn range<'a>(
+        &'a self,
+        keyspace: &Keyspace,
+        range: Range<Bytes>,
+        load: impl Fn(&PinnedTable, &[u8]) -> BlockEnd + Copy + Send + 'a,
+    ) -> Pairs<'a> {
         if !self.is_flushed {
             let guards = self.snapshot.range::<Bytes, _>(keyspace, range);
             let pairs = guards.map(|guard| guard.into_inner());
@@ -99,9 +108,13 @@ impl StoredState {
         let mut scans: Vec<BoxedIterator<'_>> = Vec::new();
         for run in &self.runs {
             let tables = tables_within(run, &range.start, &range.end);
-            if !tables.is_empty() {
+            if let Some((first, rest)) = tables.split_first() {
                 let keys = keys.clone();
-                let items = tables.iter().flat_map(move |pinned| pinned.table.range(keys.clone()));
+                let scan = move |pinned: &'a PinnedTable| {
+                    let items = pinned.table.range(keys.clone());
+                    BlockScan::new(items, &keys.start[..], move |key: &[u8]| load(pinned, key))
+                };
+                let items = scan(first).chain(rest.iter().flat_map(scan));
                 scans.push(Box::new(items));
             }
         }
@@ -127,9 +140,18 @@ fn tables_within<'a>(run: &'a [PinnedTable], start: &[u8], end: &[u8]) -> &'a [P
 #[cfg(test)]
 mod tests {
     use super::super::Store;
+    use super::super::block_scan::is_miss;
     use super::*;
 
     const UNCACHED: ReadAt = |_, _, _| false;
+
+    fn load_waiting(pinned: &PinnedTable, key: &[u8]) -> BlockEnd {
+        pinned.load_block(key, read_waiting)
+    }
+
+    fn load_uncached(pinned: &PinnedTable, key: &[u8]) -> BlockEnd {
+        pinned.load_block(key, UNCACHED)
+    }
 
     fn key(number: u32) -> Bytes {
         format!("k{number:040}").into()
@@ -169,8 +191,40 @@ mod tests {
         let range = key(7)..key(11_004);
         let expected = stored.snapshot.range::<Bytes, _>(keyspace, range.clone());
         let expected = expected.map(|guard| guard.into_inner().unwrap());
-        let pairs = stored.range(keyspace, range).map(Result::unwrap);
+        let pairs = stored.range(keyspace, range, load_waiting).map(Result::unwrap);
         assert!(pairs.filter_map(|(key, value)| Some((key, value?))).eq(expected));
+    }
+
+    #[test]
+    fn scan_misses_at_first_block_outside_memory() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        let opened = store.writer().unwrap();
+        let keyspace = &opened.keyspace;
+        ingest(keyspace, 12, &[1; 100]);
+        let stored = opened.pin_stored();
+        let range = key(0)..key(12_000);
+        assert_eq!(stored.range(keyspace, range.clone(), load_waiting).take(300).count(), 300);
+        let mut pairs = stored.range(keyspace, range.clone(), load_uncached);
+        assert!(pairs.by_ref().take(300).all(|pair| pair.is_ok()));
+        assert!(is_miss(&pairs.find_map(Result::err).unwrap()));
+        assert_eq!(stored.range(keyspace, range.clone(), load_waiting).count(), 1000);
+        assert!(stored.range(keyspace, range, load_uncached).all(|pair| pair.is_ok()));
+    }
+
+    #[test]
+    fn misses_are_detected_while_journal_has_batches() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), "g").unwrap();
+        let opened = store.writer().unwrap();
+        ingest(&opened.keyspace, 12, &[1; 100]);
+        opened.keyspace.insert(&key(1)[..], "journaled").unwrap();
+        let stored = opened.pin_stored();
+        assert!(!stored.is_flushed);
+        assert!(!stored.load_key(&key(0), UNCACHED));
+        assert!(!stored.load_start(&key(0), &key(9), UNCACHED));
+        assert!(stored.load_key(&key(0), read_waiting));
+        assert!(stored.load_key(&key(0), UNCACHED));
     }
 
     #[test]
