@@ -99,10 +99,13 @@ pub(crate) fn filter(level: &str, sdk_level: Option<LevelFilter>) -> Result<Targ
         return Err(rejected());
     }
     let filter: Targets = level.parse().map_err(|_error| rejected())?;
+    let default_level = filter.default_level().unwrap_or(LevelFilter::OFF);
     let defaults = [
         ("opentelemetry", "opentelemetry", sdk_level.unwrap_or(LevelFilter::OFF)),
         // h2 warns of the late response to a ping that the listener sent on a parked connection.
         ("h2", "h2::proto::ping_pong", LevelFilter::OFF),
+        // The replica's engine reports each of its checkpoints.
+        ("lsm_tree", "lsm_tree::tree::ingest", default_level.min(LevelFilter::WARN)),
     ];
     let is_set = |library| filter.iter().any(|(target, _)| target.starts_with(library));
     let unset = defaults.into_iter().filter(|(library, ..)| !is_set(*library));
