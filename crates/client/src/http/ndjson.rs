@@ -8,7 +8,9 @@ use serde::de::DeserializeOwned;
 use super::Streaming;
 use crate::Error;
 
-pub(super) const LINE_BYTES_MAX: usize = 16 * 1024 * 1024;
+const LINE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The replica's largest value has 512 MiB, and its streams carry it in Base64.
+const VALUE_LINE_BYTES_MAX: usize = 768 * 1024 * 1024;
 
 /// A response stream with one `T` per line.
 #[derive(Debug)]
@@ -20,7 +22,7 @@ pub struct Lines<T> {
 
 impl<T: DeserializeOwned> Lines<T> {
     pub(super) fn new(body: Streaming) -> Self {
-        Self { body: Some(body), buffer: LineBuffer::default(), kind: PhantomData }
+        Self { body: Some(body), buffer: LineBuffer::for_values(), kind: PhantomData }
     }
 
     /// Returns the next value, or `None` at the end of the body. An error closes the connection.
@@ -57,14 +59,26 @@ fn decode<T: DeserializeOwned>(line: &[u8]) -> Result<T, Error> {
 }
 
 /// Splits chunks into lines. A chunk may end anywhere, even inside a CRLF.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct LineBuffer {
     buffer: BytesMut,
     /// Length of the buffer prefix that is known to contain no line feed.
     searched: usize,
+    pub(super) max_bytes: usize,
+}
+
+impl Default for LineBuffer {
+    fn default() -> Self {
+        Self { buffer: BytesMut::new(), searched: 0, max_bytes: LINE_BYTES_MAX }
+    }
 }
 
 impl LineBuffer {
+    /// Returns a buffer whose lines can hold any stored value.
+    pub(super) fn for_values() -> Self {
+        Self { max_bytes: VALUE_LINE_BYTES_MAX, ..Self::default() }
+    }
+
     pub(super) fn push(&mut self, chunk: &[u8]) {
         self.buffer.extend_from_slice(chunk);
     }
@@ -84,8 +98,8 @@ impl LineBuffer {
         let line_feed = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n');
         let Some(line_feed) = line_feed else {
             self.searched = self.buffer.len();
-            if self.searched > LINE_BYTES_MAX {
-                let detail = format!("a line of the response exceeds {LINE_BYTES_MAX} bytes");
+            if self.searched > self.max_bytes {
+                let detail = format!("a line of the response exceeds {} bytes", self.max_bytes);
                 return Err(Error::invalid_response(detail));
             }
             return Ok(None);

@@ -41,6 +41,10 @@ pub struct EventParser {
 }
 
 impl EventParser {
+    fn for_values() -> Self {
+        Self { lines: LineBuffer::for_values(), ..Self::default() }
+    }
+
     /// Appends a chunk of the response body.
     pub fn push(&mut self, chunk: &[u8]) {
         self.lines.push(chunk);
@@ -70,8 +74,9 @@ impl EventParser {
         let value = value.strip_prefix(' ').unwrap_or(value);
         match name {
             "data" => {
-                if self.data.len() + value.len() > super::ndjson::LINE_BYTES_MAX {
-                    return Err(Error::invalid_response("an SSE event exceeds 16 MiB"));
+                if self.data.len() + value.len() > self.lines.max_bytes {
+                    let detail = format!("an SSE event exceeds {} MiB", self.lines.max_bytes >> 20);
+                    return Err(Error::invalid_response(detail));
                 }
                 if self.has_data {
                     self.data.push('\n');
@@ -140,7 +145,7 @@ impl Events {
         Ok(Self {
             call,
             body: Some(body),
-            parser: EventParser::default(),
+            parser: EventParser::for_values(),
             last_id: None,
             failures: 0,
             give_up_after: u32::MAX,
@@ -229,7 +234,7 @@ impl Events {
             last_id: self.last_id.clone().unwrap_or_default(),
             completed_id: self.last_id.clone().unwrap_or_default(),
             retry,
-            ..EventParser::default()
+            ..EventParser::for_values()
         };
         let mut call = self.call.clone();
         if let Some(last_id) = &self.last_id {
@@ -258,6 +263,16 @@ impl Events {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stream_accepts_event_with_large_value() {
+        let value = "x".repeat(17 << 20);
+        let mut parser = EventParser::for_values();
+        parser.push(format!("data: {value}").as_bytes());
+        assert!(parser.take().unwrap().is_none());
+        parser.push(b"\n\n");
+        assert_eq!(parser.take().unwrap().unwrap().data.len(), value.len());
+    }
 
     fn parse(chunks: &[&[u8]]) -> Vec<Event> {
         let mut parser = EventParser::default();
