@@ -39,8 +39,8 @@ impl Changes {
 
     /// Returns the distinct items of the last `count` changes, or `None` if the history is shorter.
     pub(super) fn last(&self, count: u64) -> Option<Vec<ChangedItem>> {
-        let skipped = self.0.len().checked_sub(usize::try_from(count).ok()?)?;
-        let distinct: BTreeSet<_> = self.0.iter().skip(skipped).collect();
+        let count = usize::try_from(count).ok().filter(|count| *count <= self.0.len())?;
+        let distinct: BTreeSet<_> = self.0.iter().rev().take(count).collect();
         Some(distinct.into_iter().cloned().collect())
     }
 }

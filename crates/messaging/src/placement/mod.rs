@@ -3,11 +3,13 @@
 //! | Function | Caller | Decides |
 //! | --- | --- | --- |
 //! | [`place`] | the catalog's `apply` | the initial members of a new group |
-//! | [`plan()`] | the catalog's leader, every few seconds | reassignments to start or cancel, and preferred leaders |
+//! | [`plan()`] | the catalog's leader | reassignments to start or cancel, and preferred leaders |
 //! | [`step()`] | each group's leader | the next membership change |
 //!
 //! All three are pure functions. A plan is only a proposal: each reassignment names the generation
 //! that it was planned for and does nothing in another.
+//!
+//! The broker plans through the module `admission`, which limits the moves by their bytes.
 //!
 //! The planner's rules, by priority:
 //!
@@ -21,6 +23,9 @@
 //!
 //! **Invariant:** executing plans converges; see `replica_balance`.
 
+#[doc(hidden)]
+pub mod admission;
+mod in_flight;
 mod leader_balance;
 mod plan;
 mod replica_balance;

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{GroupId, NodeId};
 
+use super::in_flight::InFlight;
 use super::{leader_balance, replica_balance};
 use crate::catalog::assignment::{choose, target, zone_peers};
-use crate::catalog::{BrokerEntry, Brokers, COMEBACK_MS, Catalog, CatalogCommand, Load, Placement};
+use crate::catalog::{
+    BrokerEntry, Brokers, COMEBACK_MS, Catalog, CatalogCommand, Load, Move, Placement,
+};
 use crate::ids::Millis;
 
 /// The concurrency limits and timeouts of the planner.
@@ -57,15 +60,7 @@ pub struct PlannerClock {
 #[must_use]
 pub fn plan(catalog: &Catalog, clock: &PlannerClock, limits: PlanLimits) -> Vec<CatalogCommand> {
     let mut plan = Plan::new(catalog, clock, limits);
-    plan.cancel_stuck_moves();
-    plan.evacuate();
-    let is_stable = plan.is_stable_for(limits.settle_ms);
-    if is_stable {
-        plan.resize();
-        plan.spread_over_zones();
-        replica_balance::balance(&mut plan);
-    }
-    leader_balance::balance(&mut plan, is_stable);
+    plan.apply_rules();
     plan.commands
 }
 
@@ -78,13 +73,21 @@ pub(super) struct Plan<'a> {
     /// Moves into and out of each broker.
     busy: BTreeMap<NodeId, usize>,
     moves: usize,
+    /// Present if the moves are limited by their bytes.
+    pub(super) in_flight: Option<InFlight<'a>>,
+    /// True if `in_flight` had no capacity for a move.
+    pub(super) has_deferred: bool,
+    /// The brokers that get a replica only if it must move and no other can take it.
+    pub(super) impaired: BTreeSet<NodeId>,
+    /// The replicas per broker in a balanced cluster.
+    fair_share: u32,
     /// The groups that this plan moves.
     planned: BTreeSet<GroupId>,
     pub(super) commands: Vec<CatalogCommand>,
 }
 
 impl<'a> Plan<'a> {
-    fn new(catalog: &'a Catalog, clock: &PlannerClock, limits: PlanLimits) -> Self {
+    pub(super) fn new(catalog: &'a Catalog, clock: &PlannerClock, limits: PlanLimits) -> Self {
         let mut plan = Self {
             catalog,
             limits,
@@ -92,9 +95,15 @@ impl<'a> Plan<'a> {
             load: catalog.load().clone(),
             busy: BTreeMap::new(),
             moves: catalog.moving().len(),
+            in_flight: None,
+            has_deferred: false,
+            impaired: BTreeSet::new(),
+            fair_share: 0,
             planned: BTreeSet::new(),
             commands: Vec::new(),
         };
+        let replicas: u32 = plan.brokers().keys().map(|node| plan.load.of(*node).replicas).sum();
+        plan.fair_share = replicas / plan.brokers_in_service().max(1) as u32;
         for (_, placement) in plan.moving() {
             let Some(moving) = placement.move_ else { continue };
             // A move that waits for its target copies nothing, and must not block other moves.
@@ -109,11 +118,35 @@ impl<'a> Plan<'a> {
         plan
     }
 
+    pub(super) fn apply_rules(&mut self) {
+        self.cancel_stuck_moves();
+        self.move_replicas();
+        let is_stable = self.is_stable_for(self.limits.settle_ms);
+        leader_balance::balance(self, is_stable);
+    }
+
+    pub(super) fn move_replicas(&mut self) {
+        self.evacuate();
+        if !self.is_stable_for(self.limits.settle_ms) {
+            return;
+        }
+        self.resize();
+        self.spread_over_zones();
+        // The deferred moves will change the load, and would undo a rebalance.
+        if !self.has_deferred {
+            replica_balance::balance(self);
+        }
+    }
+
+    pub(super) fn brokers_in_service(&self) -> usize {
+        self.brokers().keys().filter(|node| self.is_in_service(**node)).count()
+    }
+
     pub(super) fn brokers(&self) -> &'a Brokers {
         self.catalog.brokers()
     }
 
-    fn moving(&self) -> impl Iterator<Item = (GroupId, &'a Placement)> + use<'a> {
+    pub(super) fn moving(&self) -> impl Iterator<Item = (GroupId, &'a Placement)> + use<'a> {
         let catalog = self.catalog;
         let moving = catalog.moving().iter();
         moving.filter_map(|group| Some((*group, &**catalog.groups().get(group)?)))
@@ -132,6 +165,7 @@ impl<'a> Plan<'a> {
 
     pub(super) fn is_full(&self) -> bool {
         self.moves >= self.limits.moves
+            || self.in_flight.as_ref().is_some_and(|bytes| bytes.fills_batch(self.planned.len()))
     }
 
     /// Returns true if no broker came up recently, so missing brokers are unlikely to be starting.
@@ -195,6 +229,21 @@ impl<'a> Plan<'a> {
         self.busy.get(&node).is_none_or(|busy| *busy < self.limits.moves_per_broker)
     }
 
+    /// Returns true unless a move to `add` must wait for the bytes in flight.
+    pub(super) fn admits(
+        &self,
+        group: GroupId,
+        placement: &Placement,
+        add: Option<NodeId>,
+    ) -> bool {
+        self.in_flight.as_ref().is_none_or(|bytes| bytes.admits(group, placement, add))
+    }
+
+    fn is_healthy_target(&self, group: GroupId, placement: &Placement, node: NodeId) -> bool {
+        !self.impaired.contains(&node)
+            && self.in_flight.as_ref().is_none_or(|bytes| !bytes.is_blocked(group, placement, node))
+    }
+
     /// Plans a move if the limits allow it and the group has a live majority before and after.
     pub(super) fn start_move(
         &mut self,
@@ -214,6 +263,13 @@ impl<'a> Plan<'a> {
         if !has_move_capacity || !keeps_quorum || self.is_planned(group) {
             return;
         }
+        if !self.admits(group, placement, add) {
+            self.has_deferred = true;
+            return;
+        }
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.charge(group, placement, add);
+        }
         for node in nodes {
             *self.busy.entry(node).or_default() += 1;
         }
@@ -229,7 +285,9 @@ impl<'a> Plan<'a> {
         for (group, placement) in self.moving() {
             let Some(moving) = placement.move_ else { continue };
             let Some(target) = moving.add else { continue };
-            if !moving.cancelled && self.is_unusable_target(group, placement, target) {
+            let is_futile = self.is_unusable_target(group, placement, target)
+                || self.has_better_target(group, placement, moving);
+            if !moving.cancelled && is_futile {
                 let generation = placement.generation;
                 self.commands.push(CatalogCommand::CancelMove { group, generation });
             }
@@ -245,6 +303,18 @@ impl<'a> Plan<'a> {
         let is_abandoned = self.is_down_for(node, self.limits.replace_after_ms.saturating_mul(2));
         self.is_down_for(node, self.limits.cancel_after_ms)
             && (is_abandoned || self.can_repair(group, placement))
+    }
+
+    /// Returns true if a small group has waited too long for a faulty broker, and a healthy one can take
+    /// it. Little is lost by copying it again.
+    fn has_better_target(&self, group: GroupId, placement: &Placement, moving: Move) -> bool {
+        let is_faulty =
+            |node: NodeId| self.impaired.contains(&node) || !self.is_up(placement, node);
+        let age_ms = self.clock.now_ms.saturating_sub(moving.since_ms);
+        age_ms >= self.limits.cancel_after_ms
+            && self.in_flight.as_ref().is_some_and(|bytes| bytes.is_small(group))
+            && moving.add.is_some_and(is_faulty)
+            && self.spare(group, placement, moving.remove).is_some_and(|node| !is_faulty(node))
     }
 
     fn is_down_for(&self, node: NodeId, duration_ms: u64) -> bool {
@@ -286,7 +356,10 @@ impl<'a> Plan<'a> {
     }
 
     /// Chooses the broker for another replica of the group, in a zone with the fewest of them.
-    fn spare(
+    ///
+    /// The move may have to wait for that broker. A replica that went to an idle broker with its fair
+    /// share would be copied again by the rebalance.
+    pub(super) fn spare(
         &self,
         group: GroupId,
         placement: &Placement,
@@ -298,14 +371,23 @@ impl<'a> Plan<'a> {
         let can_host = |node| self.can_host(group, placement, node);
         let fewest =
             self.brokers().keys().copied().filter(|node| can_host(*node)).map(peers).min()?;
-        choose(self.brokers(), &self.load, &beside, |node, _| {
-            can_host(node) && peers(node) == fewest
-        })
+        let best = |is_allowed: &dyn Fn(NodeId) -> bool| {
+            choose(self.brokers(), &self.load, &beside, |node, _| {
+                can_host(node) && peers(node) == fewest && is_allowed(node)
+            })
+        };
+        let is_healthy = |node: NodeId| self.is_healthy_target(group, placement, node);
+        let is_ready = |node: NodeId| {
+            self.load.of(node).replicas < self.fair_share
+                && is_healthy(node)
+                && self.admits(group, placement, Some(node))
+        };
+        best(&is_ready).or_else(|| best(&is_healthy)).or_else(|| best(&|_| true))
     }
 
     /// Adds or removes replicas to match the replication factor.
     fn resize(&mut self) {
-        let brokers = self.brokers().keys().filter(|node| self.is_in_service(**node)).count();
+        let brokers = self.brokers_in_service();
         for (group, placement) in self.idle_groups() {
             if self.is_full() {
                 return;

@@ -24,7 +24,7 @@ pub(super) fn balance(plan: &mut Plan<'_>) {
     pass(plan, &brokers_in_service, |from, to| {
         (from > high && to <= low) || (from >= high && to < low)
     });
-    if plan.commands.len() == moves {
+    if plan.commands.len() == moves && !plan.has_deferred {
         pass(plan, &brokers_in_service, |from, to| to + 2 <= from);
     }
 }
@@ -80,11 +80,13 @@ fn choose_move(
         let target_count = plan.load.of(*node).replicas;
         target_count + 2 <= source_count
             && helps(source_count, target_count)
+            && !plan.impaired.contains(node)
             && plan.can_host(group, placement, *node)
     });
     let remaining: Vec<_> = nodes.iter().copied().filter(|node| *node != from).collect();
     let peers = |node| zone_peers(plan.brokers(), &remaining, node);
     let keeps_zones = |to: &NodeId| peers(*to) <= peers(from);
-    let to = emptier.filter(keeps_zones).min_by_key(load)?;
+    let must_wait = |to: &NodeId| !plan.admits(group, placement, Some(*to));
+    let to = emptier.filter(keeps_zones).min_by_key(|to| (must_wait(to), load(to)))?;
     Some((from, to))
 }

@@ -7,7 +7,7 @@ use crate::catalog::{Move, Placement};
 
 /// Minimum tenure before a leader transfers leadership to the preferred one. A recent election
 /// usually means that something has just failed.
-const MIN_TENURE_MS: u64 = 30_000;
+pub(super) const MIN_TENURE_MS: u64 = 30_000;
 
 /// The next action of a group's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

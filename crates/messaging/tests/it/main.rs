@@ -16,6 +16,7 @@ mod moves;
 mod mutants;
 mod overflow;
 mod partition_model;
+mod plan_admission;
 mod plan_model;
 mod queue_model;
 mod queue_options;

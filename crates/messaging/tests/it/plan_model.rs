@@ -12,15 +12,15 @@ use messaging::frame::{Records, encode};
 use messaging::placement::{PlanLimits, PlannerClock, plan, target};
 use proptest::prelude::*;
 
-struct Cluster {
-    catalog: Catalog,
-    now: u64,
+pub(crate) struct Cluster {
+    pub(crate) catalog: Catalog,
+    pub(crate) now: u64,
     zones: u64,
-    moves: usize,
+    pub(crate) moves: usize,
 }
 
 impl Cluster {
-    fn new(brokers: u64, zones: u64) -> Self {
+    pub(crate) fn new(brokers: u64, zones: u64) -> Self {
         let catalog = Catalog::default();
         let mut cluster = Self { catalog, now: 1_000_000, zones, moves: 0 };
         for node in 1..=brokers {
@@ -29,11 +29,11 @@ impl Cluster {
         cluster
     }
 
-    fn apply(&mut self, command: &CatalogCommand) {
+    pub(crate) fn apply(&mut self, command: &CatalogCommand) {
         self.catalog.apply(&encode(self.now, command, &Records::default())).unwrap();
     }
 
-    fn announce(&mut self, node: u64) {
+    pub(crate) fn announce(&mut self, node: u64) {
         let announced = BrokerRegistration {
             name: format!("b{node}"),
             client_url: "http://c".to_owned(),
@@ -44,7 +44,7 @@ impl Cluster {
         self.apply(&CatalogCommand::Announce { node: NodeId(node), announced });
     }
 
-    fn put(&mut self, from: usize, copies: &[u8]) {
+    pub(crate) fn put(&mut self, from: usize, copies: &[u8]) {
         for (number, asked) in (from..).zip(copies) {
             let name = format!("q{number}").parse().unwrap();
             let copies = ReplicationFactor { asked: None, default: *asked };
@@ -97,7 +97,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         for group in self.catalog.moving().clone() {
             self.moves += 1;
             let generation = self.catalog.groups()[&group].generation;
@@ -137,7 +137,7 @@ impl Cluster {
         counts.clone().max().unwrap_or(0) - counts.min().unwrap_or(0)
     }
 
-    fn check_final_state(&self) -> Result<(), TestCaseError> {
+    pub(crate) fn check_final_state(&self) -> Result<(), TestCaseError> {
         let active_brokers = self.active_brokers();
         for placement in self.catalog.groups().values() {
             let nodes: BTreeSet<_> = placement.nodes().collect();
