@@ -23,7 +23,10 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::Duration;
 
 use super::remaining::RemainingBytes;
-use crate::transport::{Entries, EntriesError, EntriesRequest, Priority, RANGES_MAX, Transport};
+use crate::transport::{
+    Entries, EntriesError, EntriesRequest, Priority, RANGES_MAX, SMALL_COPIES_MAX,
+    SMALL_COPY_BYTES, Transport,
+};
 
 /// Maximum number of groups that are backfilled concurrently. As many again may run while their
 /// quorums wait for them.
@@ -58,6 +61,7 @@ pub(crate) struct Backfiller {
 struct Permits {
     ordinary: Semaphore,
     urgent: Semaphore,
+    small: Semaphore,
     /// For the size queries of jobs that wait for one of the other permits.
     queries: Semaphore,
 }
@@ -67,6 +71,7 @@ impl Backfiller {
         let permits = Permits {
             ordinary: Semaphore::new(CONCURRENT_MAX),
             urgent: Semaphore::new(CONCURRENT_MAX),
+            small: Semaphore::new(SMALL_COPIES_MAX),
             queries: Semaphore::new(CONCURRENT_MAX),
         };
         // The last entry of a chunk can double its size.
@@ -85,11 +90,7 @@ impl Backfiller {
         // The backfill of a superseded snapshot may have added entries until the reset.
         job.missing = self.wal.missing(group, &job.missing);
         let remaining = RemainingBytes::new(&self.transport, &copy, &job);
-        let _permit = tokio::select! {
-            biased;
-            permit = copy.queued(self.permit(&priority)) => permit?,
-            never = remaining.query_once(&self.permits.queries) => match never {},
-        };
+        let _permit = copy.queued(Box::pin(self.permit(&priority, &remaining))).await?;
         let mut span = Span::internal("backfill")
             .attr("quartet.group", group.0)
             .attr("quartet.index", job.through.0)
@@ -111,8 +112,19 @@ impl Backfiller {
         outcome
     }
 
-    /// Waits for a permit. An urgent job does not wait for the throttled ones.
-    async fn permit(&self, priority: &Priority) -> Option<SemaphorePermit<'_>> {
+    /// Waits for a permit. An urgent job does not wait for throttled ones, nor a small job for large ones.
+    async fn permit(
+        &self,
+        priority: &Priority,
+        remaining: &RemainingBytes<'_>,
+    ) -> Option<SemaphorePermit<'_>> {
+        let small = async {
+            let bytes = remaining.query_once(&self.permits.queries).await;
+            if bytes.is_none_or(|bytes| bytes > SMALL_COPY_BYTES) {
+                std::future::pending::<()>().await;
+            }
+            self.permits.small.acquire().await
+        };
         let urgent = async {
             priority.becomes(true).await;
             self.permits.urgent.acquire().await
@@ -121,6 +133,7 @@ impl Backfiller {
             biased;
             permit = self.permits.ordinary.acquire() => permit.ok(),
             permit = urgent => permit.ok(),
+            permit = small => permit.ok(),
         }
     }
 

@@ -80,19 +80,21 @@ impl<'a> RemainingBytes<'a> {
         }
     }
 
-    /// Queries a source once, for a job that waits for its turn. Never resolves.
-    pub(super) async fn query_once(&self, permits: &Semaphore) -> Infallible {
-        if let Ok(_permit) = permits.acquire().await {
-            self.query().await;
-        }
-        std::future::pending().await
+    /// Queries a source once, for a job that waits for its turn. Returns the size that it reports.
+    pub(super) async fn query_once(&self, permits: &Semaphore) -> Option<u64> {
+        let _permit = permits.acquire().await.ok()?;
+        self.query().await
     }
 
     /// Keeps the estimate current while the source's log grows. Never resolves.
     pub(super) async fn query_periodically(&self) -> Infallible {
-        loop {
+        let is_measured = self.tally.lock().is_measured;
+        if !is_measured {
             self.query().await;
+        }
+        loop {
             tokio::time::sleep(QUERY_INTERVAL).await;
+            self.query().await;
         }
     }
 
@@ -103,8 +105,8 @@ impl<'a> RemainingBytes<'a> {
         let _ = is_urgent.wait_for(|is_urgent| *is_urgent).await;
     }
 
-    async fn query(&self) {
-        let Some(source) = self.sources.borrow().first().copied() else { return };
+    async fn query(&self) -> Option<u64> {
+        let source = self.sources.borrow().first().copied()?;
         let position = self.tally.lock().position;
         let received_before = self.tally.lock().received_bytes;
         let request = EntriesRequest {
@@ -116,12 +118,12 @@ impl<'a> RemainingBytes<'a> {
         let response = self.transport.entries(source, request).await.ok();
         let is_urgent = response.as_ref().is_some_and(|response| response.is_urgent);
         self.is_urgent_at_source.send_replace(is_urgent);
-        if let Some(bytes) = response.and_then(|response| response.bytes_after) {
-            let mut tally = self.tally.lock();
-            tally.is_measured = true;
-            let received_since = tally.received_bytes - received_before;
-            self.copy.set_bytes_left(bytes.saturating_sub(received_since));
-        }
+        let bytes = response?.bytes_after?;
+        let mut tally = self.tally.lock();
+        tally.is_measured = true;
+        let received_since = tally.received_bytes - received_before;
+        self.copy.set_bytes_left(bytes.saturating_sub(received_since));
+        Some(bytes)
     }
 }
 

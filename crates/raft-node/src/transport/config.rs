@@ -6,6 +6,11 @@ use std::time::Duration;
 use client::TlsConfig;
 use consensus::NodeId;
 
+/// A snapshot or backfill of at most this size does not wait for larger ones.
+pub(crate) const SMALL_COPY_BYTES: u64 = 64 << 10;
+/// Maximum number of such copies that run in addition to the others.
+pub(crate) const SMALL_COPIES_MAX: usize = 32;
+
 #[derive(Clone, Debug)]
 pub(crate) struct TransportConfig {
     /// The cluster ID. Nodes of different clusters reject each other.

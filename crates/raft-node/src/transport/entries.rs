@@ -152,7 +152,8 @@ pub(super) fn serve(
     if ranges.is_empty() {
         return response.map(|()| full(end_marker()));
     }
-    let Some(permit) = shared.transfer_permit(pacer.is_urgent()) else {
+    let bytes = || source.wal.bytes_after(group, Index(ranges[0].start().0 - 1));
+    let Some(permit) = shared.transfer_permit(pacer.is_urgent(), bytes) else {
         return overloaded("too many transfers to peers are in progress; retry shortly");
     };
     let unsent = Bytes::new();

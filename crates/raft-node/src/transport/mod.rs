@@ -58,7 +58,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use call::{CallError, Caller};
-pub(crate) use config::TransportConfig;
+pub(crate) use config::{SMALL_COPIES_MAX, SMALL_COPY_BYTES, TransportConfig};
 pub(crate) use entries::{
     AppliedIndexes, Entries, EntriesError, EntriesRequest, RANGES_MAX, Source,
 };
@@ -132,6 +132,7 @@ impl Transport {
             priorities,
             snapshot_permits: Arc::new(Semaphore::new(permits)),
             urgent_permits: Arc::new(Semaphore::new(permits)),
+            small_permits: Arc::new(Semaphore::new(SMALL_COPIES_MAX)),
             receive_throttle: Throttle::new(per_second),
             send_throttle: Arc::new(Throttle::new(per_second)),
             copies: CopyTracker::default(),

@@ -47,6 +47,8 @@ pub(super) struct Shared {
     pub(super) snapshot_permits: Arc<Semaphore>,
     /// Further permits for the copies that a quorum waits for, which throttled ones cannot take.
     pub(super) urgent_permits: Arc<Semaphore>,
+    /// Further permits for small responses, which must not wait for large ones.
+    pub(super) small_permits: Arc<Semaphore>,
     /// Bandwidth limits for replica catch-up.
     pub(super) receive_throttle: Throttle,
     pub(super) send_throttle: Arc<Throttle>,
@@ -89,12 +91,21 @@ impl Shared {
     }
 
     /// Returns a permit for a snapshot or backfill response, unless too many are in progress.
-    pub(super) fn transfer_permit(&self, is_urgent: bool) -> Option<OwnedSemaphorePermit> {
-        match self.snapshot_permits.clone().try_acquire_owned() {
-            Ok(permit) => Some(permit),
-            Err(_) if is_urgent => self.urgent_permits.clone().try_acquire_owned().ok(),
-            Err(_) => None,
+    /// `bytes` estimates the size of the response.
+    pub(super) fn transfer_permit(
+        &self,
+        is_urgent: bool,
+        bytes: impl FnOnce() -> u64,
+    ) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = self.snapshot_permits.clone().try_acquire_owned() {
+            return Some(permit);
         }
+        if bytes() <= super::SMALL_COPY_BYTES
+            && let Ok(permit) = self.small_permits.clone().try_acquire_owned()
+        {
+            return Some(permit);
+        }
+        if is_urgent { self.urgent_permits.clone().try_acquire_owned().ok() } else { None }
     }
 
     /// Returns true if `node` has an inbound stream, from which frames may still arrive.

@@ -49,7 +49,8 @@ pub(super) async fn serve(
     source: Option<&Source>,
 ) -> Response<PeerBody> {
     let pacer = ResponsePacer::new(shared, group, headers);
-    let Some(permit) = shared.transfer_permit(pacer.is_urgent()).map(Arc::new) else {
+    let bytes = || storage::internal::file_size(&shared.snapshots.path(group)).unwrap_or(u64::MAX);
+    let Some(permit) = shared.transfer_permit(pacer.is_urgent(), bytes).map(Arc::new) else {
         return respond::overloaded("too many snapshot transfers are in progress; retry shortly");
     };
     let is_resumed = headers.contains_key(header::RANGE);

@@ -151,3 +151,15 @@ async fn range_requests_follow_rfc_9110() {
     let (status, ..) = get(two.address, path, &[("if-match", "\"other\"")]).await;
     assert_eq!(status, 412);
 }
+
+#[tokio::test]
+async fn only_small_snapshot_is_served_at_transfer_limit() {
+    let mut settings = config(2);
+    settings.max_snapshot_streams = 0;
+    let two = Node::start_with(settings, 64).await;
+    for (len, is_served) in [(100_000, false), (1_000, true)] {
+        save(&two, 7, bytes(len));
+        let (status, ..) = get(two.address, "/peer/v1/snapshots/1/7", &[]).await;
+        assert_eq!(status == 200, is_served, "{len}");
+    }
+}
