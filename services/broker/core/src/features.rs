@@ -44,6 +44,7 @@ pub enum Feature {
     TransactionEpochs,
     BatchedIds,
     LeaderEpochs,
+    BulkReads,
 }
 
 impl Feature {
@@ -79,6 +80,7 @@ impl Feature {
             Self::TransactionEpochs => (14, "version 2 of Kafka's transaction protocol"),
             Self::BatchedIds => (14, "batches with deduplication IDs"),
             Self::LeaderEpochs => (14, "Kafka's leader epochs"),
+            Self::BulkReads => (14, "bulk reads"),
         }
     }
 
@@ -177,6 +179,7 @@ mod tests {
             (Feature::DeadLetterSources, OutboxCommand::VERSION),
             (Feature::TransactionEpochs, OutboxCommand::VERSION),
             (Feature::LeaderEpochs, OutboxCommand::VERSION),
+            (Feature::BulkReads, OutboxCommand::VERSION),
         ];
         for (feature, version) in releases {
             assert_eq!(feature.version(), version, "{feature:?}");

@@ -28,8 +28,11 @@ use crate::exchanges::freshness::AwaitRevision;
 use crate::idempotency::{PartitionKeyReuse, QueueKeyReuse};
 use crate::live::Links;
 use crate::moves::redrive;
+use crate::queues::stats::QueueStatsQuery;
 use crate::replicas::CompletenessQuery;
 use crate::route::boxed_op::{BoxedOp, OpState, erase};
+use crate::route::bulk_read::BulkRead;
+use crate::route::confirm::ReplicaStatesQuery;
 use crate::route::peer_probe::TimeResponse;
 use crate::route::scatter::CombinedCall;
 use crate::route::{GroupHandle, Op, OpKind, Propose, Router, wire};
@@ -112,7 +115,7 @@ impl PeerOps {
             OpKind::Redrive => {
                 self.run_with::<_, redrive::Redrive>(group, op, self.storage_limiter.clone())
             }
-            OpKind::QueueLook => self.run::<queues::stats::QueueStatsQuery>(group, op),
+            OpKind::QueueLook => self.run::<QueueStatsQuery>(group, op),
             OpKind::Take => self.run::<subscriptions::pull::PullPartition>(group, op),
             OpKind::Ready => self.run::<subscriptions::pull::WaitForMessages>(group, op),
             OpKind::SettleMessages => self.run::<subscriptions::settle::SettleMessages>(group, op),
@@ -173,6 +176,7 @@ impl PeerOps {
             }
             // A combined call does not contain another one.
             OpKind::Combined => ready(None).boxed(),
+            OpKind::BulkRead => self.bulk_read(op).boxed(),
             OpKind::Copies => self.copies(op).boxed(),
             OpKind::AwaitRevision => self.await_revision(op).boxed(),
             OpKind::WriteCatalog => self.write_catalog(op).boxed(),
@@ -305,8 +309,28 @@ impl PeerOps {
         Some(wire::encode_reply(&Ok::<_, MessageError>(reply)))
     }
 
+    async fn bulk_read(&self, request: &[u8]) -> Option<Parts> {
+        let request: BulkRead = wire::decode(request)?;
+        let Self { router, endpoints, .. } = self;
+        let reads = match request.kind {
+            OpKind::QueueLook => request.execute::<_, QueueStatsQuery>(router, &())?,
+            OpKind::PartitionLook => request.execute::<_, PartitionStatsQuery>(router, &())?,
+            OpKind::SubscriptionLook => {
+                request.execute::<_, SubscriptionStatsQuery>(router, &())?
+            }
+            OpKind::CountFrom => request.execute::<_, CountFrom>(router, &())?,
+            OpKind::PauseQuery => request.execute::<_, webhooks::PauseQuery>(router, endpoints)?,
+            OpKind::PushLook => request.execute::<_, webhooks::FailureQuery>(router, endpoints)?,
+            _ => return None,
+        };
+        let span = peer_span(OpKind::BulkRead, CATALOG);
+        let outcomes = span.instrument(reads).await;
+        span.succeed();
+        Some(wire::encode_reply(&Ok::<_, MessageError>(outcomes)))
+    }
+
     fn replica_states(&self, query: &[u8]) -> Option<Parts> {
-        let query: topics::offsets::ReplicaStatesQuery = wire::decode(query)?;
+        let query: ReplicaStatesQuery = wire::decode(query)?;
         let span = peer_span(OpKind::ReplicaStates, CATALOG);
         let states = query.execute(&self.router.node);
         span.succeed();

@@ -31,6 +31,7 @@ mod live_link;
 mod live_permissions;
 mod live_routes;
 mod long_copies;
+mod long_lists;
 mod message_loss;
 mod metrics;
 mod moves;

@@ -42,11 +42,12 @@ impl Op for CountFrom {
     type Reply = Lag;
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Lag, MessageError> {
-        let count = move |PartitionMachine { state, .. }: &PartitionMachine| Lag {
+        let count = move |PartitionMachine { state, .. }: &mut PartitionMachine| Lag {
             end: state.stable_end().0,
             messages: state.messages_from(Offset(self.0)),
         };
-        Ok(ctx.group.query(count).await?)
+        ctx.barrier().await?;
+        Ok(ctx.group.local(count).await?)
     }
 }
 
@@ -66,14 +67,26 @@ impl ConsumerGroups {
     ) -> BoxFuture<'a, Vec<Option<Lag>>> {
         Box::pin(async move {
             let directory = self.router.node.directory();
-            let mut queries = Vec::with_capacity(offsets.len());
+            let mut reads = Vec::with_capacity(offsets.len());
             for ((topic, number), committed) in offsets {
                 let topic = directory.topics.get(topic.as_str());
                 let partition =
                     topic.and_then(|topic| topic.partition(number.cast_unsigned()).ok()).cloned();
                 let count = CountFrom(committed.offset.try_into().unwrap_or(0));
+                reads.push(partition.map(|partition| (partition, count)));
+            }
+            let existing: Vec<_> = reads.iter().flatten().cloned().collect();
+            let mut lags =
+                self.router.read_in_bulk::<(), CountFrom>(existing, &()).await.into_iter();
+            let mut queries = Vec::with_capacity(offsets.len());
+            for read in reads {
+                let lag = if read.is_some() { lags.next().flatten() } else { None };
                 queries.push(async move {
-                    self.router.run_unless_down(&partition?, count, Grace::Failover).await.ok()
+                    if lag.is_some() {
+                        return lag;
+                    }
+                    let (partition, count) = read?;
+                    self.router.run_unless_down(&partition, count, Grace::Failover).await.ok()
                 });
             }
             stream::iter(queries).buffered(CONCURRENCY).collect().await

@@ -243,7 +243,7 @@ impl Op<Arc<Shards>> for GroupCall {
         self,
         ctx: OpContext<PartitionHandle, Arc<Shards>>,
     ) -> Result<Outcome, MessageError> {
-        let OpContext { router, handle, group, led, state: shards } = ctx;
+        let OpContext { router, handle, group, led, state: shards, .. } = ctx;
         let ctx = OpContext::new(&router, &handle, group, led, ());
         // A deposed leader would return older offsets, or none.
         if self.request.is_read() {

@@ -39,6 +39,15 @@ impl Queues {
     ) -> BoxFuture<'a, Result<QueueStats, MessageError>> {
         Box::pin(self.router.run(queue, QueueStatsQuery))
     }
+
+    /// Reads many queues together. A queue with the result `None` needs [`Self::queue_stats`].
+    pub fn stats_in_bulk(
+        &self,
+        queues: &[&Arc<QueueHandle>],
+    ) -> BoxFuture<'_, Vec<Option<QueueStats>>> {
+        let reads: Vec<_> = queues.iter().map(|&queue| (queue.clone(), QueueStatsQuery)).collect();
+        self.router.read_in_bulk(reads, &())
+    }
 }
 
 /// Reads a queue's statistics on its leader.

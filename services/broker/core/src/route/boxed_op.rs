@@ -97,7 +97,7 @@ fn erase_reply<R: Send + 'static>(result: Result<R, MessageError>) -> Outcome {
     Ok(Box::new(result?))
 }
 
-fn restore_reply<R: 'static>(outcome: Outcome) -> Result<R, MessageError> {
+pub(super) fn restore_reply<R: 'static>(outcome: Outcome) -> Result<R, MessageError> {
     Ok(*outcome?.downcast().expect("an operation returns its own reply type"))
 }
 

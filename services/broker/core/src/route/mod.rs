@@ -25,7 +25,9 @@
 
 mod attempt;
 pub(crate) mod boxed_op;
+pub(crate) mod bulk_read;
 pub(crate) mod causal_time;
+pub(crate) mod confirm;
 pub(crate) mod deferred_reply;
 mod departures;
 mod op;

@@ -6,7 +6,7 @@ use consensus::{GroupId, Term};
 use futures_util::future::BoxFuture;
 use messaging::frame::{self, Command, Record};
 use messaging::ids::RequestId;
-use raft_node::{Group, StateMachine};
+use raft_node::{Group, QueryError, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -154,6 +154,7 @@ pub(crate) enum OpKind {
     WriteCatalogGuarded,
     DedupLookup,
     PrepareQuorumLoss,
+    BulkRead,
 }
 
 /// The replica that can execute an operation.
@@ -209,6 +210,8 @@ pub(crate) struct OpContext<H: GroupHandle, S = ()> {
     /// Set if this broker leads the group.
     pub(crate) led: Option<LeaderTerm>,
     pub(crate) state: S,
+    /// The leadership was [confirmed](super::confirm) for this operation. A clone does not inherit that.
+    pub(super) is_confirmed: bool,
 }
 
 impl<H: GroupHandle> Clone for OpContext<H> {
@@ -219,8 +222,8 @@ impl<H: GroupHandle> Clone for OpContext<H> {
 
 impl<H: GroupHandle> OpContext<H> {
     pub(super) fn with_state<S>(self, state: S) -> OpContext<H, S> {
-        let Self { router, handle, group, led, state: () } = self;
-        OpContext { router, handle, group, led, state }
+        let Self { router, handle, group, led, state: (), is_confirmed } = self;
+        OpContext { router, handle, group, led, state, is_confirmed }
     }
 }
 
@@ -232,7 +235,14 @@ impl<H: GroupHandle, S> OpContext<H, S> {
         led: Option<LeaderTerm>,
         state: S,
     ) -> Self {
-        Self { router: router.clone(), handle: handle.clone(), group, led, state }
+        Self {
+            router: router.clone(),
+            handle: handle.clone(),
+            group,
+            led,
+            state,
+            is_confirmed: false,
+        }
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -266,11 +276,22 @@ impl<H: GroupHandle, S> OpContext<H, S> {
         Ok(propose_leading(&self.group, self.term()?, payload, on_full_disk).await?)
     }
 
+    /// Waits until the local replica has every write that was acknowledged before the operation.
+    pub(crate) async fn barrier(&self) -> Result<(), QueryError> {
+        if self.is_confirmed {
+            return Ok(());
+        }
+        self.group.barrier().await
+    }
+
     /// Confirms that this node still leads in the same term (ReadIndex). Its leases are then valid,
     /// and it has applied everything that an earlier leader acknowledged.
     pub(crate) async fn confirm(&self) -> Result<(), LogError> {
         let Some(led) = self.led else { return Err(LogError::NoLeader { hint: None }) };
         if led.is_alone && self.handle.route().led().is_some_and(|now| now.is_alone) {
+            return Ok(());
+        }
+        if self.is_confirmed && self.handle.route().led().is_some_and(|now| now.term == led.term) {
             return Ok(());
         }
         // Boxed, so that the future stays small for a sole member.

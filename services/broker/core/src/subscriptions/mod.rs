@@ -11,6 +11,8 @@ use std::sync::Arc;
 use crate::node::Node;
 use crate::route::Router;
 
+pub use stats::SubscriptionStats;
+
 /// The operations of pull consumers on subscriptions.
 #[derive(Clone)]
 pub struct Subscriptions {

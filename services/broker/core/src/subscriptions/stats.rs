@@ -7,7 +7,7 @@ use messaging::subscription::{self, DropCounters};
 use serde::{Deserialize, Serialize};
 
 use super::Subscriptions;
-use crate::directory::{PartitionHandle, TopicHandle};
+use crate::directory::{PartitionHandle, SubscriptionHandle, TopicHandle};
 use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log::{self, Locations};
@@ -59,6 +59,27 @@ impl Subscriptions {
             sum.add(&reply?.unwrap_or_default());
         }
         Ok(sum)
+    }
+
+    /// Reads many subscriptions together. One with the result `None` needs [`Self::subscription_stats`].
+    #[boxed]
+    pub async fn stats_in_bulk(
+        &self,
+        subscriptions: &[(&TopicHandle, &SubscriptionHandle)],
+    ) -> Vec<Option<SubscriptionStats>> {
+        let mut reads = Vec::with_capacity(subscriptions.len());
+        for (topic, subscription) in subscriptions {
+            reads.push((*topic, SubscriptionStatsQuery { id: subscription.entry.id }));
+        }
+        let replies = self.router.read_topics_in_bulk(reads, &()).await;
+        let total = |partitions: Vec<Option<SubscriptionStats>>| {
+            let mut sum = SubscriptionStats::default();
+            for stats in partitions.iter().flatten() {
+                sum.add(stats);
+            }
+            sum
+        };
+        replies.into_iter().map(|partitions| partitions.map(total)).collect()
     }
 }
 

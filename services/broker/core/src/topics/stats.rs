@@ -1,6 +1,9 @@
 //! Partition statistics, read from any replica.
 
+use std::sync::Arc;
+
 use erased::boxed;
+use futures_util::future::BoxFuture;
 use messaging::cleaner::{Backlog, Policy};
 use messaging::ids::Millis;
 use messaging::partition::Partition;
@@ -42,6 +45,15 @@ impl Topics {
         self.router.query_all(topic, PartitionStatsQuery).await
     }
 
+    /// Reads many topics together. A topic with the result `None` needs [`Self::topic_stats`].
+    pub fn stats_in_bulk(
+        &self,
+        topics: &[&Arc<TopicHandle>],
+    ) -> BoxFuture<'_, Vec<Option<Vec<PartitionStats>>>> {
+        let reads: Vec<_> = topics.iter().map(|&topic| (&**topic, PartitionStatsQuery)).collect();
+        self.router.read_topics_in_bulk(reads, &())
+    }
+
     /// Returns the publish time of a topic's oldest message. Also returns `None` if a partition
     /// fails, because older releases do not support `OldestMessageQuery`.
     #[boxed]
@@ -66,7 +78,7 @@ impl Op for PartitionStatsQuery {
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<PartitionStats, MessageError> {
         let topic = ctx.handle.topic_in(&ctx.node().directory());
         let is_compacted = topic.is_some_and(|topic| topic.entry.compacted);
-        let query = move |machine: &PartitionMachine| PartitionStats {
+        let query = move |machine: &mut PartitionMachine| PartitionStats {
             earliest: machine.state.earliest().0,
             next: machine.state.stable_end().0,
             messages: machine.state.messages(),
@@ -75,7 +87,8 @@ impl Op for PartitionStatsQuery {
             log_end: Some(machine.state.log_end().0),
             dirty_bytes: if is_compacted { dirty_bytes(&machine.state) } else { 0 },
         };
-        Ok(ctx.group.query(query).await?)
+        ctx.barrier().await?;
+        Ok(ctx.group.local(query).await?)
     }
 }
 

@@ -217,7 +217,7 @@ impl Op<Arc<Shards>> for TransactionCall {
         self,
         ctx: OpContext<PartitionHandle, Arc<Shards>>,
     ) -> Result<Outcome, MessageError> {
-        let OpContext { router, handle, group, led, state: shards } = ctx;
+        let OpContext { router, handle, group, led, state: shards, .. } = ctx;
         let ctx = OpContext::new(&router, &handle, group, led, ());
         let Self(request) = self;
         let is_change = matches!(request, Request::Change { .. });

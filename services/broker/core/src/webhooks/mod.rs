@@ -96,6 +96,29 @@ impl Webhooks {
         streaks.reduce(FailureStreak::merge)
     }
 
+    /// Reads many subscriptions together. One with the result `None` needs [`Self::push_failing`].
+    #[boxed]
+    pub async fn failures_in_bulk(
+        &self,
+        subscriptions: &[(&TopicHandle, &SubscriptionHandle)],
+    ) -> Vec<Option<Option<FailureStreak>>> {
+        let mut positions = Vec::new();
+        let mut reads = Vec::new();
+        for (position, (topic, subscription)) in subscriptions.iter().enumerate() {
+            if subscription.entry.push.as_ref().is_some_and(|push| push.paused.is_none()) {
+                positions.push(position);
+                reads.push((*topic, FailureQuery { id: subscription.entry.id }));
+            }
+        }
+        let replies = self.router.read_topics_in_bulk(reads, &self.endpoints).await;
+        let mut streaks = vec![None; subscriptions.len()];
+        for (position, reply) in positions.into_iter().zip(replies) {
+            streaks[position] = reply
+                .map(|partitions| partitions.into_iter().flatten().reduce(FailureStreak::merge));
+        }
+        streaks
+    }
+
     /// Sends one test message to the subscription's endpoint. Returns `None` if it has no webhook.
     #[boxed]
     pub async fn test_push(

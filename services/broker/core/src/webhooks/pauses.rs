@@ -80,6 +80,36 @@ impl Webhooks {
         let queries = topic.partitions.iter().map(|partition| {
             self.router.try_once(partition, &query, self.endpoints.clone(), 0, RequestScope)
         });
+        let replies = join_all(queries).await;
+        self.merge_pauses(
+            subscription,
+            replies.into_iter().map(Result::unwrap_or_default).collect(),
+        )
+    }
+
+    /// Reads many subscriptions together. One with the result `None` needs [`Self::delivery_pauses`].
+    #[boxed]
+    pub async fn pauses_in_bulk(
+        &self,
+        subscriptions: &[(&TopicHandle, &SubscriptionHandle)],
+    ) -> Vec<Option<Vec<DeliveryPause>>> {
+        let mut reads = Vec::with_capacity(subscriptions.len());
+        for (topic, subscription) in subscriptions {
+            reads.push((*topic, PauseQuery { id: subscription.entry.id }));
+        }
+        let replies = self.router.read_topics_in_bulk(reads, &self.endpoints).await;
+        let mut pauses = Vec::with_capacity(replies.len());
+        for ((_, subscription), reply) in subscriptions.iter().zip(replies) {
+            pauses.push(reply.map(|by_partition| self.merge_pauses(subscription, by_partition)));
+        }
+        pauses
+    }
+
+    fn merge_pauses(
+        &self,
+        subscription: &SubscriptionHandle,
+        by_partition: Vec<Vec<Pause>>,
+    ) -> Vec<DeliveryPause> {
         let stored = subscription.entry.push.as_ref().and_then(|push| push.paused.as_ref());
         let stored = stored.map(|(reason, _)| Pause {
             cause: Cause::WebhookPaused,
@@ -87,8 +117,8 @@ impl Webhooks {
             until_ms: None,
         });
         let mut merged: BTreeMap<Cause, (Pause, Vec<u32>)> = BTreeMap::new();
-        for (partition, reply) in (0..).zip(join_all(queries).await) {
-            for pause in reply.unwrap_or_default().into_iter().chain(stored.clone()) {
+        for (partition, pauses) in (0..).zip(by_partition) {
+            for pause in pauses.into_iter().chain(stored.clone()) {
                 let (first, partitions) =
                     merged.entry(pause.cause).or_insert_with(|| (pause.clone(), Vec::new()));
                 partitions.push(partition);

@@ -28,6 +28,19 @@ pub(super) fn read_all<'a, T: Send + 'a>(reads: Vec<BoxFuture<'a, T>>) -> BoxFut
     Box::pin(stream::iter(reads).buffered(CONCURRENCY).collect())
 }
 
+/// Completes the results of a bulk read. `read` reads the item at a position that has no result.
+pub(super) fn read_missing<'a, T: Send + 'a>(
+    results: Vec<Option<T>>,
+    read: impl Fn(usize) -> BoxFuture<'a, T>,
+) -> BoxFuture<'a, Vec<T>> {
+    let missing = (0..results.len()).filter(|position| results[*position].is_none());
+    let reads = read_all(missing.map(read).collect());
+    Box::pin(async move {
+        let mut remaining = reads.await.into_iter();
+        results.into_iter().filter_map(|result| result.or_else(|| remaining.next())).collect()
+    })
+}
+
 /// Returns `None` for an item that was deleted while its list was read. The list omits it.
 pub(super) fn unless_deleted<T>(read: Result<T, Problem>) -> Result<Option<T>, Problem> {
     const DELETED: [Code; 3] =

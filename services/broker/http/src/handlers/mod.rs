@@ -33,6 +33,7 @@ mod request_reply;
 mod sse_cursor;
 mod storage_limits;
 mod subjects;
+mod subscription_view;
 mod subscriptions;
 mod topics;
 mod transactions;

@@ -26,7 +26,6 @@ use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
-use futures_util::FutureExt as _;
 use http::StatusCode;
 use messaging::catalog::{Catalog, CatalogCommand, QueueEntry};
 use messaging::ids::Name;
@@ -35,7 +34,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::authz::may_redrive;
-use super::lists::{PrefixQuery, read_all, unless_deleted};
+use super::lists::{PrefixQuery, read_missing, unless_deleted};
 use super::messages::PublishQuery;
 use super::params::{DeliveryHeaders, QueueParam, SendHeaders};
 use super::queue_options::{DeclarationView, OptionsSpec, OwnerView};
@@ -141,9 +140,13 @@ async fn list(
     let mut page: Vec<_> = directory.user_queues().collect();
     page.retain(|queue| filter.selects(queue.name.as_str()));
     let cursor = query.page(&mut page, |queue| queue.name.to_string())?;
-    let reads = page.into_iter().map(|queue| describe(&broker, queue).boxed()).collect();
-    for described in read_all(reads).await {
-        if let Some(mut described) = unless_deleted(described)? {
+    let in_bulk = broker.queues.stats_in_bulk(&page).await;
+    let in_bulk = in_bulk.into_iter().map(|stats| stats.map(Ok)).collect();
+    let reads = read_missing(in_bulk, |position| broker.queues.queue_stats(page[position]));
+    let all_stats = reads.await;
+    for (queue, stats) in page.iter().zip(all_stats) {
+        if let Some(stats) = unless_deleted(stats.map_err(Problem::from))? {
+            let mut described = details(&broker, &queue.name, &queue.entry, &queue.options, &stats);
             described.response.pinned_bytes = None;
             queues.push(described);
         }

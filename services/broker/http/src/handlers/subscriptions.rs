@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::broker::latest::{SubscriptionList, SubscriptionStats, SubscriptionView};
+use api::broker::latest::{SubscriptionList, SubscriptionView};
 use api::broker::{
     ALL_SUBSCRIPTIONS, SEEK, SUBSCRIPTION, SUBSCRIPTIONS, SeekRequest, Sought, SubscriptionPage,
     SubscriptionSpec,
@@ -10,7 +10,6 @@ use api::broker::{
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
-use broker_core::directory::TopicHandle;
 use broker_core::error::NotFound;
 use broker_core::handlers::params::RetryKeyHeader;
 use broker_core::handlers::resource::{self, Outcome, Resource};
@@ -22,7 +21,6 @@ use chassis::paging::{BoundedPageParameters, PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::resource::{Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
-use futures_util::FutureExt as _;
 use http::StatusCode;
 use messaging::catalog::{Catalog, CatalogCommand, NewPush, Push, Secret, SubscriptionEntry};
 use messaging::config::{Start, SubscriptionConfig};
@@ -34,9 +32,10 @@ use super::authz::may_send_to;
 use super::exchanges::forwarding::{
     FORWARD, ForwardRequest, ForwardSettings, SubscriptionResponse,
 };
-use super::lists::{PrefixQuery, read_all, unless_deleted};
+use super::lists::{PrefixQuery, unless_deleted};
 use super::params::{SubscriptionParam, TopicParam};
-use super::{age_seconds, position, put_status, settings, webhooks};
+use super::subscription_view::{describe, describe_all, without_stats};
+use super::{position, put_status, settings, webhooks};
 
 /// The fields that `GET` has beside the settings in `config`.
 const BESIDE_CONFIG: &[&str] =
@@ -135,8 +134,8 @@ async fn list(
     let mut list = ListResponse::default();
     let mut page: Vec<_> = topic.subscriptions.keys().collect();
     let cursor = query.page(&mut page, |name| name.as_str().to_owned())?;
-    let reads = page.into_iter().map(|name| describe(&broker, &topic, name).boxed()).collect();
-    for subscription in read_all(reads).await {
+    let selected: Vec<_> = page.into_iter().map(|name| (&*topic, name)).collect();
+    for subscription in describe_all(&broker, &selected).await {
         if let Some(subscription) = unless_deleted(subscription)? {
             list.subscriptions.push(SubscriptionResponse::new(&broker, subscription));
         }
@@ -162,19 +161,17 @@ async fn list_all(
     let mut selected = Vec::new();
     for topic in directory.user_topics() {
         if filter.selects(topic.name.as_str()) {
-            selected.extend(topic.subscriptions.keys().map(|name| (topic, name)));
+            selected.extend(topic.subscriptions.keys().map(|name| (&**topic, name)));
         }
     }
     let mut page = ListResponse::default();
     let cursor =
         query.bounded()?.page(&mut selected, |(topic, name)| format!("{}/{name}", topic.name))?;
-    let mut reads = Vec::new();
-    for (topic, name) in &selected {
+    for (topic, _) in &selected {
         // The grace periods of all failed partitions start together, and not one after the other.
         broker.topics.detect_outages(topic);
-        reads.push(describe(&broker, topic, name).boxed());
     }
-    let results = read_all(reads).await;
+    let results = describe_all(&broker, &selected).await;
     for ((topic, name), result) in selected.iter().zip(results) {
         match unless_deleted(result) {
             Ok(Some(view)) => page.subscriptions.push(SubscriptionResponse::new(&broker, view)),
@@ -348,56 +345,6 @@ impl Resource for SubscriptionResource<'_> {
             Ok(self.revealing(response, subscription.entry.push.as_ref()))
         })
     }
-}
-
-fn without_stats(
-    broker: &Broker,
-    topic: &Name,
-    name: &Name,
-    entry: &SubscriptionEntry,
-) -> SubscriptionView {
-    SubscriptionView {
-        topic: topic.to_string(),
-        name: name.to_string(),
-        config: settings::subscription_spec(entry),
-        created_at: broker.node.timestamp(entry.created_ms),
-        push_paused: entry.push.as_ref().and_then(|push| webhooks::pause_view(broker, push)),
-        push_failing: None,
-        paused: Vec::new(),
-        stats: SubscriptionStats::default(),
-    }
-}
-
-pub(super) async fn describe(
-    broker: &Broker,
-    topic: &TopicHandle,
-    name: &Name,
-) -> Result<SubscriptionView, Problem> {
-    let subscription = topic.subscription(name)?;
-    let stats = broker.subscriptions.subscription_stats(topic, name).await?;
-    Ok(SubscriptionView {
-        push_failing: broker
-            .webhooks
-            .push_failing(topic, &subscription)
-            .await
-            .map(|streak| webhooks::failure_view(broker, streak)),
-        paused: broker.webhooks.delivery_pauses(topic, &subscription).await,
-        stats: SubscriptionStats {
-            lag: stats.lag,
-            in_flight: stats.depth.in_flight,
-            retrying: stats.depth.delayed,
-            given_up: stats.depth.doomed,
-            oldest_unacked_seconds: age_seconds(broker, stats.oldest_ms),
-            redelivered: stats.counters.redelivered,
-            acked: stats.counters.acked,
-            dead_lettered: stats.counters.dead_lettered,
-            discarded: stats.counters.discarded,
-            dropped: stats.drops.retention,
-            compacted: stats.drops.compaction,
-            skipped: stats.drops.seek,
-        },
-        ..without_stats(broker, &topic.name, name, &subscription.entry)
-    })
 }
 
 #[derive(utoipa::OpenApi)]

@@ -18,13 +18,12 @@ use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::resource::{ETag, Representation, WriteOptions};
 use chassis::routing::{MethodRouterExt as _, get, put as put_method};
-use futures_util::FutureExt as _;
 use http::StatusCode;
 use messaging::catalog::{Catalog, CatalogCommand, KeyHash, Topic, TopicSettings};
 use messaging::ids::Name;
 use serde_json::Value;
 
-use super::lists::{PrefixQuery, read_all, unless_deleted};
+use super::lists::{PrefixQuery, read_missing, unless_deleted};
 use super::params::TopicParam;
 use super::topic_request::{TopicRequest, key_hash_field, settings_field};
 use super::{age_seconds, settings};
@@ -122,8 +121,12 @@ async fn list(
     for topic in &page {
         broker.topics.detect_outages(topic);
     }
-    let reads = page.iter().map(|topic| broker.topics.topic_stats(topic).boxed()).collect();
-    let all_stats = read_all(reads).await;
+    let mut in_bulk = Vec::with_capacity(page.len());
+    for stats in broker.topics.stats_in_bulk(&page).await {
+        in_bulk.push(stats.map(|partitions| partitions.into_iter().map(Ok).collect::<Vec<_>>()));
+    }
+    let reads = read_missing(in_bulk, |position| broker.topics.topic_stats(page[position]));
+    let all_stats = reads.await;
     for (topic, stats) in page.into_iter().zip(all_stats) {
         if let Some(topic) = unless_deleted(describe(&broker, topic, stats))? {
             list.topics.push(topic);

@@ -29,7 +29,7 @@ use messaging::ids::Name;
 
 use super::params::{SubscriptionParam, TopicParam};
 use super::settings::{count, invalid, milliseconds, seconds};
-use super::subscriptions::describe;
+use super::subscription_view::describe;
 
 const DEFAULT_IN_FLIGHT: u32 = 32;
 const MAX_IN_FLIGHT: u32 = 1_000;

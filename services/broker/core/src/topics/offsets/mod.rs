@@ -1,6 +1,5 @@
 //! Finds the offsets at the ends of partitions and at a time, for Kafka clients.
 
-mod confirm;
 mod search;
 
 use std::sync::Arc;
@@ -16,12 +15,13 @@ use super::fetch::{Bounds, Isolation};
 use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
+use crate::route::confirm::confirmed_leaders;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 use search::TimeSearch;
 
-pub(crate) use confirm::ReplicaStatesQuery;
-
+/// The number of partitions from which one confirmation of all leaders costs less than their barriers.
+const MIN_CONFIRMED_TOGETHER: usize = 16;
 /// Maximum number of partitions of one request that are queried concurrently.
 const CONCURRENCY: usize = 64;
 
@@ -86,16 +86,17 @@ impl Topics {
         Box::pin(async move {
             let is_upgraded = self.stores_batches().await;
             let mut confirmed = Vec::new();
-            if is_upgraded {
-                let partitions = queries.iter().map(|(partition, _)| &**partition).collect();
-                confirmed = confirm::confirmed_replicas(&self.router, partitions).await;
+            if is_upgraded && queries.len() >= MIN_CONFIRMED_TOGETHER {
+                let partitions =
+                    queries.iter().map(|(partition, _)| Some(partition.clone())).collect();
+                confirmed = confirmed_leaders::<PartitionHandle>(&self.router, partitions).await;
             }
             confirmed.resize_with(queries.len(), || None);
             let mut lookups = Vec::with_capacity(queries.len());
             for ((partition, query), replica) in queries.iter().zip(confirmed) {
                 lookups.push(async move {
                     match replica {
-                        Some(group) => Ok(query.execute(&self.node, &group).await?),
+                        Some(ctx) => Ok(query.execute(&self.node, &ctx.group).await?),
                         None => self.query_leader(partition, *query, is_upgraded).await,
                     }
                 });
