@@ -2,6 +2,7 @@
 //!
 //! This is infrastructure that every feature needs. It holds no state of any feature.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use chassis::clock::Clock;
 use chassis::clock_file::Skew;
 use chassis::jobs::Jobs;
 use chassis::progress::Progress;
-use consensus::NodeId;
+use consensus::{GroupId, NodeId};
 use erased::boxed;
 use futures_util::future::BoxFuture;
 use messaging::catalog::{Catalog, CatalogCommand, Changed};
@@ -64,6 +65,8 @@ pub struct Node {
     pub(crate) directory: watch::Sender<Arc<Directory>>,
     /// The reason that the directory lags behind the catalog, while it does.
     pub(crate) behind: watch::Sender<Option<String>>,
+    /// The groups that this node has started to lead, until the replica mover takes them.
+    pub(crate) elections: watch::Sender<BTreeSet<GroupId>>,
     /// An entry version that every broker is known to support.
     pub(crate) common_version: AtomicU32,
     /// The local clock, for timeouts and metrics.

@@ -136,7 +136,7 @@ async fn start_features(
     cluster::copy_limit::follow(context, node.clone());
     context.tasks.spawn_essential("reconciler", reconciler.run());
     node.jobs.spawn("planner", |job| Planner::new(router, &context.config.cluster).run(job));
-    node.jobs.spawn("replica_mover", |job| ReplicaMover::new(router).run(job));
+    node.jobs.spawn("replica_mover", |job| ReplicaMover::new(&broker.cluster, job).run());
     node.jobs.spawn("repair", |_| node.groups.clone().repair());
     chassis::scrub::spawn(context, &node.jobs, context.config.scrub, Arc::new(node.groups.clone()));
     context.tasks.spawn_until("probe_peers", context.stop.clone(), peer_probe::run(router.clone()));

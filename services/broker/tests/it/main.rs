@@ -32,6 +32,7 @@ mod live_permissions;
 mod live_routes;
 mod long_copies;
 mod long_lists;
+mod many_moves;
 mod message_loss;
 mod metrics;
 mod moves;

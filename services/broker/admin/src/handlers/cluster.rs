@@ -57,6 +57,8 @@ async fn show(State(broker): State<Arc<Broker>>) -> Result<Json<ClusterStatus>, 
         view.incoming = copies.incoming(member.node);
         view.outgoing = copies.outgoing(member.node);
     }
+    status.waiting = copies.waiting();
+    status.moves_per_second = copies.moves_per_second();
     let limit = broker.cluster.copy_limit(&catalog);
     if limit.overridden || status.moving > 0 || !copies.is_empty() {
         status.move_mib_per_second = Some(limit.mib_per_second);

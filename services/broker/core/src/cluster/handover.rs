@@ -26,27 +26,37 @@ pub(super) async fn pause<M: StateMachine>(route: &GroupRoute<M>, group: &Group<
     pause
 }
 
-/// Starts a transfer in the background, unless one is running or its target is stopping.
+/// Returns false if a transfer is running, or if `to` is stopping.
+pub(super) fn may_transfer<M>(router: &Router, route: &GroupRoute<M>, to: NodeId) -> bool {
+    !route.deliveries.is_pause_requested() && !router.departures.stopping().contains(&to)
+}
+
+/// Starts a transfer in the background, if [`may_transfer`] allows it.
 pub(super) fn start_transfer<M: StateMachine>(
     router: &Router,
     route: &Arc<GroupRoute<M>>,
     to: NodeId,
 ) {
-    let Some(group) = route.group() else { return };
-    if route.deliveries.is_pause_requested() || router.departures.stopping().contains(&to) {
+    if !may_transfer(router, route, to) {
         return;
     }
     let route = route.clone();
     let node = &router.node;
     node.tasks.spawn_until("leadership_transfer", node.stop.clone(), async move {
-        let term = group.term();
-        let _pause = pause(&route, &group).await;
-        if let Ok(Err(error)) = group.transfer(to).await {
-            tracing::debug!(group = route.id.0, refused = ?error, "leadership transfer postponed");
-            return;
-        }
-        group.wait_for_successor(term).await;
+        transfer(&route, to).await;
     });
+}
+
+/// Transfers leadership, and waits until the attempt has ended.
+pub(super) async fn transfer<M: StateMachine>(route: &GroupRoute<M>, to: NodeId) {
+    let Some(group) = route.group() else { return };
+    let term = group.term();
+    let _pause = pause(route, &group).await;
+    if let Ok(Err(error)) = group.transfer(to).await {
+        tracing::debug!(group = route.id.0, refused = ?error, "leadership transfer postponed");
+        return;
+    }
+    group.wait_for_successor(term).await;
 }
 
 /// Pauses the deliveries of the leader of `term`, which is about to remove its own replica. They resume

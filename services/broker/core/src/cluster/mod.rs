@@ -22,6 +22,8 @@ mod leader_transfer;
 mod lost;
 mod member;
 mod membership;
+mod move_admission;
+mod move_progress;
 mod mover;
 mod orphans;
 mod placement;
@@ -38,8 +40,12 @@ mod voters;
 
 use std::sync::Arc;
 
+use chassis::Context;
+
+use crate::config::Settings;
 use crate::node::Node;
 use crate::route::Router;
+use move_progress::MoveProgress;
 
 pub(crate) use force::recover_groups;
 pub use inspection::{CatalogQuorum, QuorumMember};
@@ -66,14 +72,21 @@ pub struct ClusterAdmin {
     data_dir: raft_node::DataDirGuard,
     /// The configured copy limit, which the catalog can override.
     move_mib_per_second: u64,
+    moves: Arc<MoveProgress>,
 }
 
 impl ClusterAdmin {
     pub(crate) fn new(
         router: &Arc<Router>,
         data_dir: raft_node::DataDirGuard,
-        move_mib_per_second: u64,
+        context: &Context<Settings>,
     ) -> Self {
-        Self { node: router.node.clone(), router: router.clone(), data_dir, move_mib_per_second }
+        Self {
+            node: router.node.clone(),
+            router: router.clone(),
+            data_dir,
+            move_mib_per_second: context.config.cluster.move_mib_per_second,
+            moves: MoveProgress::register(context, router),
+        }
     }
 }

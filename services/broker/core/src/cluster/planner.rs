@@ -10,27 +10,28 @@ use std::time::Duration;
 
 use chassis::jobs::Job;
 use consensus::{Change, NodeId, Status, Term};
+use erased::join_all;
 use messaging::catalog::{Catalog, CatalogCommand};
 use messaging::ids::Millis;
-use messaging::placement::{PlanLimits, PlannerClock, plan};
 use raft_node::MemberInfo;
 use tokio::time::Instant;
 
+use super::move_admission::MoveAdmission;
 use super::voters::{self, Candidate, Rank};
 use crate::config;
 use crate::error::AdminError;
 use crate::route::Router;
 
+/// Interval of the checks for failed brokers and new work. Waiting moves do not depend on it.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval between plans while the catalog does not change.
-const REPLAN_INTERVAL: Duration = Duration::from_secs(2);
 /// A broker that is unreachable for this long is marked down.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Plans the placement of replicas while this broker leads the catalog.
 pub(crate) struct Planner {
     router: Arc<Router>,
-    limits: PlanLimits,
+    replace_after_ms: u64,
+    admission: MoveAdmission,
     leading: Option<LeaderState>,
 }
 
@@ -40,31 +41,25 @@ struct LeaderState {
     since_ms: Millis,
     /// The last time that each broker was reachable.
     last_contact: BTreeMap<NodeId, Instant>,
-    last_plan: Option<LastPlan>,
-}
-
-/// The catalog revision for which the planner last ran, and the time of that run.
-#[derive(Clone, Copy)]
-struct LastPlan {
-    revision: u64,
-    time: Instant,
 }
 
 impl Planner {
     pub(crate) fn new(router: &Arc<Router>, config: &config::Cluster) -> Self {
-        let limits = PlanLimits {
+        Self {
+            router: router.clone(),
             replace_after_ms: config.replace_after_seconds * 1_000,
-            settle_ms: config.settle_seconds * 1_000,
-            ..PlanLimits::default()
-        };
-        Self { router: router.clone(), limits, leading: None }
+            admission: MoveAdmission::new(router, config),
+            leading: None,
+        }
     }
 
     /// Runs until the process stops.
     pub(crate) async fn run(mut self, job: Job) {
         let node = self.router.node.clone();
         let mut leadership = node.catalog.leadership();
+        let mut applied = node.catalog.applied();
         loop {
+            applied.mark_unchanged();
             let current = *leadership.borrow_and_update();
             let pass = async {
                 if current.is_here {
@@ -76,9 +71,15 @@ impl Planner {
             if let Err(error) = job.run(Box::pin(pass)).await {
                 tracing::debug!(%error, "placement planning postponed");
             }
+            let resumes_at = self.admission.resumes_at();
+            let resumed = async {
+                tokio::time::sleep_until(resumes_at?).await;
+                applied.changed().await.ok()
+            };
             let tick = tokio::time::sleep(TICK_INTERVAL);
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { return },
+                Some(()) = resumed, if current.is_here => (),
                 () = tick, if current.is_here => (),
             }
         }
@@ -92,7 +93,7 @@ impl Planner {
             }
             let since_ms = self.router.node.now_ms();
             let last_contact = BTreeMap::new();
-            self.leading = Some(LeaderState { term, since_ms, last_contact, last_plan: None });
+            self.leading = Some(LeaderState { term, since_ms, last_contact });
         }
         let status = catalog.status().await.map_err(|_| crate::error::LogError::Stopped)?;
         let state = self.router.node.local_catalog().await?;
@@ -102,8 +103,7 @@ impl Planner {
         for command in super::lost::cleanup(&state, &status.membership) {
             self.propose(&command).await?;
         }
-        self.plan(&state).await?;
-        Ok(())
+        self.plan().await
     }
 
     async fn propose(&self, command: &CatalogCommand) -> Result<(), AdminError> {
@@ -145,28 +145,17 @@ impl Planner {
         Ok(())
     }
 
-    async fn plan(&mut self, state: &Catalog) -> Result<(), AdminError> {
-        let Some(leading) = &mut self.leading else { return Ok(()) };
-        let revision = state.revision();
-        let now = Instant::now();
-        let is_current =
-            |plan: LastPlan| plan.revision == revision && now < plan.time + REPLAN_INTERVAL;
-        if state.brokers().len() < 2 || leading.last_plan.is_some_and(is_current) {
-            return Ok(());
-        }
-        leading.last_plan = Some(LastPlan { revision, time: now });
-        let limits = self.limits;
-        let clock =
-            PlannerClock { now_ms: self.router.node.now_ms(), leading_since_ms: leading.since_ms };
-        let state = state.clone();
-        // Planning examines every group, so it runs on a blocking thread.
-        let planned =
-            runtime::spawn_blocking("plan_placement", move || plan(&state, &clock, limits)).await;
-        for command in planned.unwrap_or_default() {
+    async fn plan(&mut self) -> Result<(), AdminError> {
+        let Some(LeaderState { since_ms, .. }) = self.leading else { return Ok(()) };
+        let commands = self.admission.next_commands(since_ms).await?;
+        let mut proposals = Vec::with_capacity(commands.len());
+        for command in &commands {
             tracing::info!(?command, "planned");
-            self.propose(&command).await?;
+            proposals.push(self.propose(command));
         }
-        Ok(())
+        // Concurrent proposals share one write and one round trip.
+        let outcomes = join_all(proposals).await;
+        outcomes.into_iter().collect()
     }
 
     /// Promotes and demotes catalog members in one joint membership change.
@@ -218,7 +207,7 @@ impl Planner {
         let broker = state.brokers().get(&node);
         let now = self.router.node.now_ms();
         let is_leaving = broker.is_some_and(|broker| {
-            broker.draining || broker.down_for(now) >= Some(self.limits.replace_after_ms)
+            broker.draining || broker.down_for(now) >= Some(self.replace_after_ms)
         });
         let rank = if !status.membership.is_voter(node) {
             if !broker?.up || is_leaving {

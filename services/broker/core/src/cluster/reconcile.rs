@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use chassis::problem::chain;
 use consensus::{GroupId, NodeId};
@@ -14,9 +15,10 @@ use messaging::catalog::{
     BrokerRegistration, Catalog, CatalogCommand, ChangedItem, Placement, ReplicaStart, Topic,
 };
 use messaging::ids::Name;
-use raft_node::{Group, InitialMembership, StartError};
+use raft_node::{Group, InitialMembership, RemoveError, StartError};
 use storage::SubmitError;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::catalog_startup::START_BYTES;
@@ -39,8 +41,32 @@ use crate::webhooks::Webhooks;
 
 /// Interval between retries, for example while the disk is full.
 const BACKOFF: Backoff = Backoff::constant_ms(1_000);
-/// Maximum number of replicas that start concurrently.
+/// Maximum number of replicas that are started or removed concurrently. They share the WAL's fsyncs.
 const CONCURRENCY: usize = 64;
+/// Minimum interval between two checks of the deferred removals. A drain can defer thousands.
+const DEFERRED_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A local replica that must be removed.
+#[derive(Clone, Copy)]
+struct Removal {
+    group: GroupId,
+    /// The generation that ordered the removal, or `None` for a stray replica.
+    generation: Option<u64>,
+    is_group_deleted: bool,
+}
+
+impl Removal {
+    async fn execute(self, router: Arc<Router>) -> (Self, Result<(), RemoveError>) {
+        let groups = &router.node.groups;
+        let outcome = if self.is_group_deleted {
+            groups.remove(self.group).await
+        } else {
+            // Keeps the replica's vote, because this node may host the group again.
+            groups.leave(self.group).await
+        };
+        (self, outcome)
+    }
+}
 
 /// Keeps the directory and the local replicas in line with the catalog.
 pub(crate) struct Reconciler {
@@ -60,6 +86,7 @@ pub(crate) struct Reconciler {
     stray: BTreeSet<GroupId>,
     /// Groups whose replicas are removed once a backup or an archiver has read them.
     deferred: BTreeSet<GroupId>,
+    deferred_checked_at: Instant,
 }
 
 impl Reconciler {
@@ -87,6 +114,7 @@ impl Reconciler {
             failed: BTreeSet::new(),
             stray: BTreeSet::new(),
             deferred: BTreeSet::new(),
+            deferred_checked_at: Instant::now(),
         }
     }
 
@@ -137,7 +165,10 @@ impl Reconciler {
         let mut directory = Directory::clone(&before);
         let mut changes = changed_items(&catalog, &before);
         changes.extend(std::mem::take(&mut self.failed).into_iter().map(ChangedItem::Group));
-        changes.extend(std::mem::take(&mut self.deferred).into_iter().map(ChangedItem::Group));
+        if self.deferred_checked_at.elapsed() >= DEFERRED_INTERVAL {
+            self.deferred_checked_at = Instant::now();
+            changes.extend(std::mem::take(&mut self.deferred).into_iter().map(ChangedItem::Group));
+        }
         for item in &changes {
             match item {
                 ChangedItem::Broker(node) => self.update_peer(&catalog, &mut directory, *node),
@@ -392,10 +423,10 @@ impl Reconciler {
         catalog: &Catalog,
         before: &Directory,
         directory: &Directory,
-        groups: Vec<GroupId>,
+        groups: BTreeSet<GroupId>,
     ) {
         let me = self.router.node.id();
-        let mut removed_replicas = Vec::new();
+        let mut removals = Vec::new();
         let mut starting = Vec::new();
         for id in groups {
             self.hand_over_if_retired(before, directory, id).await;
@@ -416,36 +447,44 @@ impl Reconciler {
                     self.deferred.insert(id);
                     continue;
                 }
-                let groups = &self.router.node.groups;
-                let removed = match placement {
-                    // Keeps the replica's vote, because this node may host the group again.
-                    Some(_) => groups.leave(id).await,
-                    None => groups.remove(id).await,
-                };
-                match removed {
-                    Ok(()) => {
-                        self.stray.remove(&id);
-                        if let Some(generation) = leaving {
-                            removed_replicas.push((id, *generation));
-                        }
-                    }
-                    Err(error) => {
-                        if is_stray {
-                            self.stray.insert(id);
-                        }
-                        tracing::warn!(group = id.0, %error, "cannot remove a replica yet");
-                        self.failed.insert(id);
-                    }
-                }
+                removals.push(Removal {
+                    group: id,
+                    generation: leaving.copied(),
+                    is_group_deleted: placement.is_none(),
+                });
             } else if let (Some(handle), Some(placement)) = (handle, placement)
                 && let Some(start_mode) = placement.start_mode(me)
             {
                 starting.push(self.start(handle.clone(), placement.clone(), start_mode));
             }
         }
+        let removed_replicas = self.remove_replicas(removals).await;
         let started = stream::iter(starting).buffer_unordered(CONCURRENCY);
         self.failed.extend(started.filter_map(std::future::ready).collect::<Vec<_>>().await);
         self.report_removed(removed_replicas).await;
+    }
+
+    /// Removes local replicas, and returns those whose removal the catalog awaits, with their generations.
+    async fn remove_replicas(&mut self, removals: Vec<Removal>) -> Vec<(GroupId, u64)> {
+        let router = self.router.clone();
+        let removing = stream::iter(removals).map(move |removal| removal.execute(router.clone()));
+        let mut outcomes = removing.buffer_unordered(CONCURRENCY);
+        let mut removed = Vec::new();
+        while let Some((Removal { group, generation, .. }, outcome)) = outcomes.next().await {
+            if let Err(error) = outcome {
+                tracing::warn!(group = group.0, %error, "cannot remove a replica yet");
+                self.failed.insert(group);
+                if generation.is_none() {
+                    self.stray.insert(group);
+                }
+                continue;
+            }
+            self.stray.remove(&group);
+            if let Some(generation) = generation {
+                removed.push((group, generation));
+            }
+        }
+        removed
     }
 
     /// Passes the local replica of a queue that was just retired to its new handle. For the clients that

@@ -38,7 +38,7 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 /// Waits until the addressed broker's directory has a revision of the catalog.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AwaitRevision {
-    revision: u64,
+    pub(crate) revision: u64,
 }
 
 impl PeerRequest for AwaitRevision {

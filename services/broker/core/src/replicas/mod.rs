@@ -171,6 +171,7 @@ async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
     }
     ctx.led = Some(LeaderTerm { term, since: Instant::now(), is_alone });
     ctx.handle.route().set_leader_term(ctx.led);
+    ctx.node().elections.send_if_modified(|groups| groups.insert(ctx.group.id()));
     match ctx.node().activity {
         Activity::Normal => run_task(&ctx, task).await,
         Activity::Passive => std::future::pending().await,

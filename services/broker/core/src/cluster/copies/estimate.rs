@@ -1,12 +1,13 @@
 //! Combines the reports of the brokers into the bytes left of each replica and each broker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::broker::ReplicaCopies;
 use api::copy_progress::CopyProgress;
 use chassis::copy_progress::CopyKind;
 use consensus::{GroupId, NodeId};
 use messaging::catalog::Catalog;
+use messaging::placement::admission::WaitingMove;
 use raft_node::GroupCopy;
 
 use super::query::CopiesReply;
@@ -18,13 +19,31 @@ type Replies = BTreeMap<NodeId, CopiesReply>;
 pub struct ClusterCopies {
     /// One copy for each incomplete replica, by group and receiver.
     replicas: BTreeMap<GroupId, BTreeMap<NodeId, GroupCopy>>,
-    /// The progress of each replica that is leaving a broker or will leave it.
+    /// The progress of each replica that is leaving a broker.
     outgoing: BTreeMap<NodeId, Vec<CopyProgress>>,
+    /// The moves that have yet to start, each with the size of its group.
+    waiting: Vec<(WaitingMove, Option<u64>)>,
+    /// The number of running and waiting moves.
+    moves_left: u64,
+    pace: Pace,
+}
+
+/// The rates from which the time for many small groups follows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Pace {
+    pub(super) moves_per_second: Option<u64>,
+    pub(super) limit_bytes_per_second: u64,
 }
 
 impl ClusterCopies {
-    pub(super) fn estimate(catalog: &Catalog, replies: &Replies) -> Self {
-        let mut copies = Self::default();
+    pub(super) fn estimate(
+        catalog: &Catalog,
+        replies: &Replies,
+        waiting: &[WaitingMove],
+        pace: Pace,
+    ) -> Self {
+        let moves_left = (catalog.moving().len() + waiting.len()) as u64;
+        let mut copies = Self { moves_left, pace, ..Self::default() };
         for (receiver, reply) in replies {
             let mut by_group: BTreeMap<GroupId, Vec<&GroupCopy>> = BTreeMap::new();
             for copy in &reply.copies {
@@ -45,9 +64,8 @@ impl ClusterCopies {
                 copies.outgoing.entry(sender).or_default().push(progress);
             }
         }
-        for (group, broker) in replicas_to_drain(catalog) {
-            let progress = CopyProgress::new(0, largest_size(replies, group), 0);
-            copies.outgoing.entry(broker).or_default().push(progress);
+        for planned in waiting {
+            copies.waiting.push((*planned, largest_size(replies, planned.group)));
         }
         copies
     }
@@ -76,12 +94,47 @@ impl ClusterCopies {
 
     pub fn incoming(&self, broker: NodeId) -> Option<ReplicaCopies> {
         let copies = self.replicas.values().filter_map(|receivers| receivers.get(&broker));
-        let progress: Vec<_> = copies.map(|copy| copy.progress).collect();
-        ReplicaCopies::total(&progress)
+        let running = copies.map(|copy| copy.progress).collect();
+        self.total(running, &|planned| planned.add == Some(broker))
     }
 
     pub fn outgoing(&self, broker: NodeId) -> Option<ReplicaCopies> {
-        ReplicaCopies::total(self.outgoing.get(&broker)?)
+        let running = self.outgoing.get(&broker).cloned().unwrap_or_default();
+        self.total(running, &|planned| planned.remove == Some(broker))
+    }
+
+    /// Adds up the running copies in `parts` and the selected waiting moves.
+    fn total(
+        &self,
+        mut parts: Vec<CopyProgress>,
+        is_selected: &dyn Fn(&WaitingMove) -> bool,
+    ) -> Option<ReplicaCopies> {
+        let running = parts.len();
+        let waiting = self.waiting.iter().filter(|(planned, _)| is_selected(planned));
+        parts.extend(waiting.map(|(_, size)| CopyProgress::new(0, *size, 0)));
+        let mut total = ReplicaCopies::total(&parts)?;
+        total.waiting = unless_zero(parts.len() - running);
+        // The copies of small groups end before they have a meaningful rate of their own.
+        if let Some(moves_per_second) = self.moves_per_second()
+            && !total.progress.stalled
+        {
+            let progress = &mut total.progress;
+            let bytes_per_second = progress.bytes_per_second.max(self.pace.limit_bytes_per_second);
+            let for_bytes = progress.bytes_left.unwrap_or(0).div_ceil(bytes_per_second.max(1));
+            let for_groups = self.moves_left.div_ceil(moves_per_second.max(1));
+            progress.seconds_left = Some(for_bytes.max(for_groups));
+        }
+        Some(total)
+    }
+
+    /// Returns the number of moves that have yet to start, if there are any.
+    pub fn waiting(&self) -> Option<u64> {
+        unless_zero(self.waiting.len())
+    }
+
+    /// Returns the rate at which moves finish, while some are left.
+    pub fn moves_per_second(&self) -> Option<u64> {
+        self.pace.moves_per_second.filter(|_| self.moves_left > 0)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -89,8 +142,27 @@ impl ClusterCopies {
     }
 }
 
+fn unless_zero(count: usize) -> Option<u64> {
+    (count > 0).then_some(count as u64)
+}
+
+/// Adds the replicas on draining brokers that a forecast lacks, because they cannot move yet.
+pub(super) fn with_blocked_drains(
+    catalog: &Catalog,
+    mut waiting: Vec<WaitingMove>,
+) -> Vec<WaitingMove> {
+    let known: BTreeSet<_> =
+        waiting.iter().map(|planned| (planned.group, planned.remove)).collect();
+    for (group, broker) in replicas_to_drain(catalog) {
+        if !known.contains(&(group, Some(broker))) {
+            waiting.push(WaitingMove { group, add: None, remove: Some(broker) });
+        }
+    }
+    waiting
+}
+
 /// Returns the replicas on draining brokers that have not started to move.
-pub(super) fn replicas_to_drain(catalog: &Catalog) -> impl Iterator<Item = (GroupId, NodeId)> {
+fn replicas_to_drain(catalog: &Catalog) -> impl Iterator<Item = (GroupId, NodeId)> {
     let draining = catalog.brokers().iter().filter(|(_, broker)| broker.draining);
     draining.flat_map(move |(&broker, _)| {
         let waiting = catalog.groups().iter().filter(move |(_, placement)| {

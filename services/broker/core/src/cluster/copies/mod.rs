@@ -17,6 +17,7 @@ use chassis::copy_progress::{self, CopyReport};
 use consensus::{GroupId, NodeId};
 use erased::{boxed, join_all};
 use messaging::catalog::{CATALOG, Catalog};
+use messaging::placement::admission::Observations;
 use raft_node::GroupCopy;
 
 use super::ClusterAdmin;
@@ -35,53 +36,76 @@ impl ClusterAdmin {
     #[boxed]
     pub async fn copies(&self, catalog: &Catalog) -> ClusterCopies {
         let brokers: Vec<NodeId> = catalog.brokers().keys().copied().collect();
-        let mut replies = self.query_copies(&brokers, &CopiesQuery::default()).await;
+        let mut replies = query_copies(&self.router, &brokers, &CopiesQuery::default()).await;
         let running = replies.values().flat_map(|reply| &reply.copies).map(|copy| copy.group);
         let mut groups: BTreeSet<GroupId> = running.collect();
         groups.extend(catalog.moving().iter().copied());
-        groups.extend(estimate::replicas_to_drain(catalog).map(|(group, _)| group));
+        let forecast = self.moves.forecast(catalog).await;
+        let waiting = estimate::with_blocked_drains(catalog, forecast);
+        groups.extend(waiting.iter().map(|planned| planned.group));
         if !groups.is_empty() {
             let query = CopiesQuery { sizes_of: groups.into_iter().collect() };
             let responsive: Vec<NodeId> = replies.keys().copied().collect();
-            replies.extend(self.query_copies(&responsive, &query).await);
+            replies.extend(query_copies(&self.router, &responsive, &query).await);
         }
-        ClusterCopies::estimate(catalog, &replies)
+        let pace = estimate::Pace {
+            moves_per_second: self.moves.rate(),
+            limit_bytes_per_second: self.copy_limit(catalog).mib_per_second << 20,
+        };
+        ClusterCopies::estimate(catalog, &replies, &waiting, pace)
     }
 
     /// Returns the API representation of a copy that `receiver` runs.
     pub fn describe_copy(&self, receiver: NodeId, copy: &GroupCopy) -> CopyStatus {
         describe(&self.router, receiver, copy)
     }
+}
 
-    async fn query_copies(
-        &self,
-        brokers: &[NodeId],
-        query: &CopiesQuery,
-    ) -> BTreeMap<NodeId, CopiesReply> {
-        let queries: Vec<_> =
-            brokers.iter().map(|broker| self.query_broker(*broker, query)).collect();
-        join_all(queries).await.into_iter().flatten().collect()
+/// Updates the sizes of all groups and the stalled copies. A group that no broker reports keeps its size.
+pub(super) async fn measure(router: &Router, catalog: &Catalog, observed: &mut Observations) {
+    let brokers: Vec<NodeId> = catalog.brokers().keys().copied().collect();
+    let query = CopiesQuery { sizes_of: catalog.groups().keys().copied().collect() };
+    let replies = query_copies(router, &brokers, &query).await;
+    observed.sizes.retain(|group, _| catalog.groups().contains_key(group));
+    for (group, placement) in catalog.groups() {
+        // The receiver of a move has only a part of the group.
+        let sizes = placement.nodes().filter_map(|node| replies.get(&node)?.sizes.get(group));
+        if let Some(size) = sizes.max() {
+            observed.sizes.insert(*group, *size);
+        }
     }
+    let copies = replies.values().flat_map(|reply| &reply.copies);
+    observed.stalled = copies.filter(|copy| copy.progress.stalled).map(|copy| copy.group).collect();
+}
 
-    /// Returns `None` if the broker does not respond, or runs a release that reports no copies.
-    async fn query_broker(
-        &self,
-        broker: NodeId,
-        query: &CopiesQuery,
-    ) -> Option<(NodeId, CopiesReply)> {
-        if broker == self.node.id() {
-            return Some((broker, query.execute(&self.node).await));
-        }
-        if self.router.peers.is_unresponsive(broker) {
-            return None;
-        }
-        let call = Box::pin(self.router.call(broker, CATALOG, query));
-        match tokio::time::timeout(REPORT_TIMEOUT, call).await.ok()? {
-            Ok(reply) => Some((broker, reply)),
-            Err(error) => {
-                tracing::debug!(%broker, %error, "cannot read the copies of a broker");
-                None
-            }
+async fn query_copies(
+    router: &Router,
+    brokers: &[NodeId],
+    query: &CopiesQuery,
+) -> BTreeMap<NodeId, CopiesReply> {
+    let queries: Vec<_> =
+        brokers.iter().map(|broker| query_broker(router, *broker, query)).collect();
+    join_all(queries).await.into_iter().flatten().collect()
+}
+
+/// Returns `None` if the broker does not respond, or runs a release that reports no copies.
+async fn query_broker(
+    router: &Router,
+    broker: NodeId,
+    query: &CopiesQuery,
+) -> Option<(NodeId, CopiesReply)> {
+    if broker == router.node.id() {
+        return Some((broker, query.execute(&router.node).await));
+    }
+    if router.peers.is_unresponsive(broker) {
+        return None;
+    }
+    let call = Box::pin(router.call(broker, CATALOG, query));
+    match tokio::time::timeout(REPORT_TIMEOUT, call).await.ok()? {
+        Ok(reply) => Some((broker, reply)),
+        Err(error) => {
+            tracing::debug!(%broker, %error, "cannot read the copies of a broker");
+            None
         }
     }
 }
