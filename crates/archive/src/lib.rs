@@ -19,11 +19,14 @@
 
 mod codec;
 pub mod extract;
+#[doc(hidden)]
+pub mod lag;
 mod replay;
 mod target;
 
 use bytes::Bytes;
 pub use codec::{DecodeError, MAX_MESSAGE_BYTES, decode, encode, read, split};
+use lag::{Lag, Omissions};
 pub use replay::{BaseItem, Change, Replay, ReplayError};
 use serde::{Deserialize, Deserializer, Serialize};
 pub use target::{ReplayOptions, Target, format_time};
@@ -47,12 +50,24 @@ pub struct BaseRequest {
     pub history: String,
     /// The names of the reusable parts that the archive has.
     pub stored_parts: Vec<String>,
+    /// As [`ChangesRequest::accepts_lag`].
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[serde(default, deserialize_with = "appended")]
+    pub accepts_lag: bool,
+    /// The unavailable groups that the base may lack.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[serde(default, deserialize_with = "appended")]
+    pub omissions: Omissions,
 }
 
 impl BaseRequest {
     /// Creates a request for a base that reuses these parts.
     pub const fn new(history: String, stored_parts: Vec<String>) -> Self {
-        Self { history, stored_parts }
+        Self { history, stored_parts, accepts_lag: false, omissions: Omissions::None }
     }
 }
 
@@ -70,14 +85,21 @@ pub struct ChangesRequest {
     ///
     /// This item is internal to Quartet.
     #[doc(hidden)]
-    #[serde(default, deserialize_with = "appended_text")]
+    #[serde(default, deserialize_with = "appended")]
     pub failure: String,
+    /// The archiver reports a [`Lag`], so the service may continue without some groups. That of 0.3.0
+    /// needs an error instead.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[serde(default, deserialize_with = "appended")]
+    pub accepts_lag: bool,
 }
 
 impl ChangesRequest {
     /// Creates a request for the changes after `cursor`.
     pub const fn new(history: String, cursor: Bytes, archived_ms: u64) -> Self {
-        Self { history, cursor, archived_ms, failure: String::new() }
+        Self { history, cursor, archived_ms, failure: String::new(), accepts_lag: false }
     }
 
     /// Sets [`Self::failure`].
@@ -92,8 +114,10 @@ impl ChangesRequest {
 
 /// Decodes a last field that older releases omit. Postcard reports the omission as an error.
 #[expect(clippy::unnecessary_wraps, reason = "serde requires this signature")]
-fn appended_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    Ok(String::deserialize(deserializer).unwrap_or_default())
+fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 /// A unit of a response.
@@ -161,12 +185,26 @@ pub struct Checkpoint {
     pub position: String,
     /// The value with which the next request continues. Only the service understands it.
     pub cursor: Bytes,
+    /// Present while some groups hold back `time_ms`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[serde(default, deserialize_with = "appended", skip_serializing_if = "Option::is_none")]
+    pub lag: Option<Lag>,
 }
 
 impl Checkpoint {
     /// Creates a checkpoint.
     pub const fn new(time_ms: u64, position: String, cursor: Bytes) -> Self {
-        Self { time_ms, position, cursor }
+        Self { time_ms, position, cursor, lag: None }
+    }
+
+    /// Returns the time to which the groups that do not lag can be restored.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn newest_ms(&self) -> u64 {
+        self.lag.as_ref().map_or(0, |lag| lag.newest_ms).max(self.time_ms)
     }
 }
 

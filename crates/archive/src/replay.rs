@@ -110,7 +110,7 @@ impl<R: Read> Replay<R> {
             return Err(ReplayError::Order("the start of a base backup"));
         };
         check_origin(&start, service)?;
-        let checkpoint = Checkpoint { time_ms: 0, position: String::new(), cursor: Bytes::new() };
+        let checkpoint = Checkpoint::new(0, String::new(), Bytes::new());
         Ok(Self { input, start, target, phase: Phase::BeforeParts, checkpoint })
     }
 
@@ -161,7 +161,8 @@ impl<R: Read> Replay<R> {
     }
 
     /// Returns the next element of the changes. Returns `None` after a checkpoint that has reached a
-    /// target time, and at the end of the input. Fails if the input ends before a target time.
+    /// target time, and at the end of the input. Fails if the input ends before a target time, unless
+    /// only lagging groups do.
     ///
     /// The service may stop earlier. If it has not reached a target position at the end, it fails with
     /// [`position_after_end`](Self::position_after_end).
@@ -222,8 +223,8 @@ impl<R: Read> Replay<R> {
     }
 
     fn finish(&mut self) -> Result<(), ReplayError> {
-        if matches!(self.target, Target::Time(until_ms) if until_ms > self.checkpoint.time_ms) {
-            let end = format_time(self.checkpoint.time_ms);
+        if matches!(self.target, Target::Time(until_ms) if until_ms > self.checkpoint.newest_ms()) {
+            let end = format_time(self.checkpoint.newest_ms());
             return Err(ReplayError::AfterEnd { target: self.target.clone(), end });
         }
         self.phase = Phase::Finished;
@@ -262,7 +263,7 @@ mod tests {
             history: history.to_owned(),
             ancestors: Vec::new(),
         };
-        let checkpoint = Checkpoint { time_ms, position: String::new(), cursor: Bytes::new() };
+        let checkpoint = Checkpoint::new(time_ms, String::new(), Bytes::new());
         [vec![Frame::Start(start)], body, vec![Frame::Checkpoint(checkpoint), Frame::End]].concat()
     }
 

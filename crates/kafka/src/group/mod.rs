@@ -36,7 +36,7 @@ use members::{Members, SyncRequest};
 use membership::{JoinOptions, Step};
 use offsets::Offsets;
 use stored::{Key, Record};
-pub use stored::{KeySubject, StoredRecord, UnknownFormat};
+pub use stored::{KeySubject, StoredRecord, UnknownFormat, resolved_producer};
 pub use topics::{Topic, TopicId, Topics};
 pub use transaction_ref::{Marker, TransactionRef};
 use transactions::Transactions;

@@ -53,6 +53,18 @@ impl<'a> KeySubject<'a> {
     }
 }
 
+/// Returns the ID of the producer whose pending offset a stored record commits or drops.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
+#[must_use]
+pub fn resolved_producer(key: &str, value: &[u8]) -> Option<i64> {
+    match Key::parse(key).ok()? {
+        (_, Key::PendingOffset { producer_id, .. }) if value.is_empty() => Some(producer_id),
+        _ => None,
+    }
+}
+
 /// The key of a record within its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Key {

@@ -40,8 +40,8 @@ use crate::group::{Marker, StoredRecord, Ticket, TransactionRef};
 pub use holds::HOLD_LEASE_MS;
 use holds::Holds;
 pub use participants::{Participants, TopicRef};
-pub use record::UnknownFormat;
 use record::{Decoded, Record};
+pub use record::{UnknownFormat, describe_record};
 use table::Table;
 pub use types::{
     Change, Description, EndReason, Ending, Filter, OpenError, Opening, Outcome, Producer, Reply,

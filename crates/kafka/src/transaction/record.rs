@@ -208,6 +208,18 @@ pub(super) fn recovery() -> StoredRecord {
     (RECOVERY_KEY.to_owned(), vec![VERSION])
 }
 
+/// Returns the state that a stored record gives its transactional ID, or `None` for any other record.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
+#[must_use]
+pub fn describe_record(key: &str, value: &[u8]) -> Option<Description> {
+    match decode(key, value).ok()? {
+        Decoded::State(id, record) => Some(record.describe(id)),
+        Decoded::Deletion(_) | Decoded::Recovery => None,
+    }
+}
+
 /// The meaning of a stored record.
 pub(super) enum Decoded<'a> {
     State(&'a str, Record),

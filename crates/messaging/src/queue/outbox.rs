@@ -53,6 +53,12 @@ impl OutboxCommand {
     pub fn payload(&self, stamp: Millis) -> Bytes {
         TAG.encode(stamp, self, &[])
     }
+
+    /// Returns `None` for any other entry.
+    #[must_use]
+    pub fn decode(payload: &[u8]) -> Option<Self> {
+        TAG.decode::<Self>(payload).map(|decoded| decoded.command)
+    }
 }
 
 /// The replicated state. The order of the fields is part of the snapshot format.
