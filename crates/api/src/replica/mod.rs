@@ -5,6 +5,7 @@
 
 mod copy_limit;
 mod elements;
+mod members;
 mod operations;
 mod replication;
 mod slots;
@@ -21,6 +22,10 @@ pub use copy_limit::{COPY_LIMIT, CopyLimitRequest, CopyLimitResponse, MAX_COPY_M
 pub use elements::{
     CollectionChange, CollectionKind, ELEMENTS, ELEMENTS_CONTENT_TYPE, Element, ElementsResponse,
     EntryField, KeyChange, KeyChangeEvent, StreamGroup, StreamStatus,
+};
+pub use members::{
+    MEMBER, MEMBER_URLS_HEADER, MEMBERS, MemberAddRequest, MemberAddResponse, MemberListResponse,
+    MemberRole, MemberStatus,
 };
 pub use operations::{
     BATCH_GET, BatchGetRequest, BatchGetResponse, INCREMENT, IncrementRequest, IncrementResponse,

@@ -111,6 +111,34 @@ impl ReplicaRequests {
         self.0.get(wire::REPLICATION, &[])
     }
 
+    /// Like [`Self::replication`], for a node of `group`.
+    pub fn group_replication(&self, group: Option<&str>) -> Request<ReplicationStatus> {
+        self.replication().parameter("group", group)
+    }
+
+    /// Lists the members of a group.
+    pub fn members(&self, group: Option<&str>) -> Request<wire::MemberListResponse> {
+        self.0.get(wire::MEMBERS, &[]).parameter("group", group)
+    }
+
+    /// Adds a learner, which becomes a replica once it has caught up.
+    pub fn add_member(
+        &self,
+        group: Option<&str>,
+        request: &wire::MemberAddRequest,
+    ) -> Request<wire::MemberAddResponse> {
+        self.0.post(wire::MEMBERS, &[]).parameter("group", group).json(request)
+    }
+
+    /// Removes a member, and returns the remaining ones.
+    pub fn remove_member(
+        &self,
+        group: Option<&str>,
+        name: &str,
+    ) -> Request<wire::MemberListResponse> {
+        self.0.delete(wire::MEMBER, &[name]).parameter("group", group)
+    }
+
     /// Reads the digest of the node's data, by default at its current position.
     pub fn digest(&self, at: Option<Position>) -> Request<DigestResponse> {
         self.0.get(wire::DIGEST, &[]).parameter("at", at)

@@ -173,6 +173,13 @@ async fn replica_administration_uses_its_routes() {
     let demote = DemoteRequest { to: None };
     check(&peer, replica.promote(&promote), "POST /v1/replication/promote").await;
     check(&peer, replica.demote(&demote), "POST /v1/replication/demote").await;
+    check(&peer, replica.group_replication(Some("a")), "GET /v1/replication?group=a").await;
+    check(&peer, replica.members(None), "GET /v1/replication/members").await;
+    let add = replica.add_member(None, &api::replica::MemberAddRequest::new("b", "u"));
+    let sent = check(&peer, add, "POST /v1/replication/members").await;
+    assert_eq!(sent.body, r#"{"name":"b","peer_url":"u"}"#);
+    let remove = replica.remove_member(Some("a"), "b");
+    check(&peer, remove, "DELETE /v1/replication/members/b?group=a").await;
     let verify = replica.verify(Some("a"), true);
     check(&peer, verify, "GET /v1/replication/verify?count=true&group=a").await;
     let after = Some(Position { epoch: 1, index: 2 });
