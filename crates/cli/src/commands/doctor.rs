@@ -3,7 +3,7 @@
 use anyhow::bail;
 use api::gateway::latest::{RouteList, RouteView};
 use api::gateway::{AVAILABILITY, METHODS, MethodList, ROUTES, UPSTREAMS};
-use api::replica::REPLICATION;
+use api::replica::{MEMBERS, REPLICATION};
 use diagnosis::{
     Access, ArchiveReport, ArchiveState, ExportTests, Fetcher, Finding, GatewayState, Readiness,
     Survey, Target,
@@ -122,8 +122,12 @@ async fn survey_service(session: &Session, service: Service) -> anyhow::Result<S
     let fetcher = session.http.fetcher();
     // Unlike a survey, this request reports a rejected token.
     let status_path = if service == Service::Replica { REPLICATION } else { "/v1/cluster" };
-    let status =
-        fetcher.json(&session.url(service, ""), status_path).await.map_err(HttpError::from)?;
+    let base = session.url(service, "");
+    let mut status: Value = fetcher.json(&base, status_path).await.map_err(HttpError::from)?;
+    if service == Service::Replica {
+        // Releases before 0.4.0 do not list their members.
+        status = fetcher.json(&base, MEMBERS).await.unwrap_or_default();
+    }
     let urls = with_other_members(&fetcher, session.endpoints.urls_of(service), &status).await;
     let nodes = GatewayState::of_service(service.name(), &urls);
     let targets = Target::of_upstreams(&nodes.upstreams);
@@ -143,8 +147,10 @@ async fn with_other_members(
 ) -> Vec<String> {
     let members =
         ["brokers", "members"].iter().filter_map(|list| status[list].as_array()).flatten();
-    let members =
-        members.filter_map(|member| member["name"].as_str().zip(member["client_url"].as_str()));
+    let members = members.filter_map(|member| {
+        let url = member["client_url"].as_str().or_else(|| member["url"].as_str());
+        member["name"].as_str().zip(url)
+    });
     let anonymous = &fetcher.with_authorization(None);
     let node_at = |url: String| async move {
         let version: Value = anonymous.json(&url, "/version").await.ok()?;

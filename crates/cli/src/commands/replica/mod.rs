@@ -6,6 +6,7 @@ mod copy_limit;
 mod elements;
 mod import_redis;
 mod keys;
+mod member;
 mod sharded_snapshot;
 mod snapshot;
 mod status;
@@ -36,6 +37,9 @@ use crate::output::{Listing, Output, Table, say};
 pub(crate) enum ReplicaCommand {
     /// Show a node's role, log position and lag; on the primary, also those of each replica.
     Status,
+    /// List, add and remove the members of a replication group, without a restart.
+    #[command(subcommand)]
+    Member(member::MemberCommand),
     /// Print the digest of a node's data, which is equal on all nodes at the same log position.
     Digest {
         /// Log position to compute the digest at, past or future. Default: the current one.
@@ -151,7 +155,7 @@ pub(crate) enum ReplicaCommand {
     },
     /// Distribute the hash slots evenly over all replication groups.
     Rebalance(WaitArgs),
-    /// Wait for the running resyncs and slot migrations, and show their progress.
+    /// Wait for the running resyncs, new members and slot migrations, and show their progress.
     Wait(WaitLimit),
 }
 
@@ -163,6 +167,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
     let replica = session.replica()?;
     match command {
         ReplicaCommand::Status => status::run(session).await,
+        ReplicaCommand::Member(command) => Box::pin(member::run(session, command)).await,
         ReplicaCommand::Digest { at } => {
             let digest = session.call(replica.digest(at)).await?;
             let Some(DigestResponse { at, digest, .. }) = digest else { return Ok(()) };

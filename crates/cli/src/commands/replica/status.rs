@@ -9,9 +9,11 @@ use crate::output::{Table, say};
 
 /// The part of the response that the released [`ReplicationStatus`] has no field for.
 #[derive(Deserialize)]
-struct Releases {
+struct NewerFields {
     #[serde(default)]
     outdated_nodes: Vec<String>,
+    #[serde(default)]
+    learners: Vec<ReplicaStatus>,
 }
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
@@ -42,7 +44,11 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     for follower in &status.followers {
         say!("follower {}: durable index {}", follower.node, follower.durable_index);
     }
-    let Releases { outdated_nodes } = response.reply().json()?;
+    let NewerFields { outdated_nodes, learners } = response.reply().json()?;
+    for learner in learners {
+        let state = if learner.connected { "connected" } else { "disconnected" };
+        say!("learner {}: {state}, durable index {}", learner.node, or_dash(learner.durable_index));
+    }
     if !outdated_nodes.is_empty() {
         say!("upgrade to use large Redis collections and streams: {}", outdated_nodes.join(", "));
     }

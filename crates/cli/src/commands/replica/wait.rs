@@ -14,14 +14,18 @@ pub(super) async fn migrated(session: &Session, limit: WaitLimit) -> anyhow::Res
     until_finished(session, limit, Duration::from_secs(1), "no slots are moving", poll).await
 }
 
-/// Waits until no slots are moving, and no member of the responding node's group is resyncing.
+/// Waits until no slots are moving, and no member of the responding node's group is resyncing or
+/// is a learner.
 pub(super) async fn settled(session: &Session, limit: WaitLimit) -> anyhow::Result<()> {
     let poll = async || {
         if let Some(migrations) = remaining_migrations(session).await? {
             return Ok(Some(migrations));
         }
         let response = http::send(session.replica()?.replication()).await?;
-        Ok(Remaining::of(&copies_in(&response)?))
+        match Remaining::of(&copies_in(&response)?) {
+            Some(copying) => Ok(Some(copying)),
+            None => super::member::remaining_learner(session).await,
+        }
     };
     until_finished(session, limit, QUIET_PERIOD, "no resync or migration is running", poll).await
 }
