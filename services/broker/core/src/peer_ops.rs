@@ -288,7 +288,7 @@ impl PeerOps {
     fn survey_logs(&self, request: &[u8]) -> Option<Parts> {
         let request: SurveyLogs = wire::decode(request)?;
         let span = peer_span(OpKind::SurveyLogs, CATALOG);
-        let survey = request.execute(&self.router.node);
+        let survey = request.execute(&self.backup_sessions);
         span.succeed();
         Some(wire::encode_reply(&Ok::<_, MessageError>(survey)))
     }

@@ -10,6 +10,7 @@ use messaging::catalog::{self, BrokerRegistration};
 use raft_node::{ClusterIdSource, MemberInfo};
 use runtime::Spawn as _;
 
+use crate::backup::continuous::restart_pin;
 use crate::broker::Broker;
 use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover, Shutdown};
 use crate::config::{SERVICE_NAME, Settings};
@@ -84,6 +85,9 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
         context.tasks.spawn_until("consumer_group_metrics", context.stop.clone(), report);
         broker.transactions.spawn_jobs();
         broker.sessions.spawn_sweeper();
+        let data_dir = context.config.base.data_dir.clone();
+        let record_pin = restart_pin::maintain(broker.backups.sessions.clone(), data_dir);
+        context.tasks.spawn_until("record_log_pin", context.stop.clone(), record_pin);
         Ok(started)
     })
 }

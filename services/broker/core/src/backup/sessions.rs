@@ -7,7 +7,7 @@ use std::time::Duration;
 use consensus::GroupId;
 use mutex::Mutex;
 use runtime::Spawn as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::BackupError;
@@ -27,6 +27,8 @@ pub(crate) struct Sessions {
     pub(super) node: Arc<Node>,
     sessions: Mutex<BTreeMap<u64, Session>>,
     downloads: Arc<Semaphore>,
+    /// Notified when an archiver renews a log pin that must outlast a restart.
+    pub(super) pin_renewed: Notify,
 }
 
 type SharedSource = Arc<tokio::sync::Mutex<Source>>;
@@ -45,7 +47,7 @@ struct PinnedReplica {
 impl Sessions {
     pub(super) fn new(node: Arc<Node>) -> Self {
         let downloads = Arc::new(Semaphore::new(MAX_DOWNLOADS));
-        Self { node, sessions: Mutex::default(), downloads }
+        Self { node, sessions: Mutex::default(), downloads, pin_renewed: Notify::new() }
     }
 
     /// Returns true if a backup has yet to read this broker's replica of `group`.

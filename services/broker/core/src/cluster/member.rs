@@ -15,6 +15,7 @@ use runtime::Spawn as _;
 use tokio::sync::oneshot;
 
 use super::{catalog_startup, force};
+use crate::backup::continuous::restart_pin;
 use crate::config::{SERVICE_NAME, Settings};
 use crate::node::Node;
 use crate::storage::state_machine::{CatalogMachine, StampObserver};
@@ -94,6 +95,7 @@ impl Member {
         );
         let groups = &local.groups;
         groups.use_run_tables_after_upgrade();
+        restart_pin::resume(groups, dir);
         context.members.set(groups.any_peer_at(cluster));
         serve_peers(groups.peer_service());
         let recovery = force::recover_catalog(context, &local).await?;

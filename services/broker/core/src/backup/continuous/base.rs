@@ -3,16 +3,17 @@
 //! The groups are captured at different times. The base therefore ends with the changes up to a time
 //! after the last capture, which is the first to which it can be restored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use archive::{BaseRequest, Frame, Start};
+use archive::lag::Omissions;
+use archive::{BaseRequest, Checkpoint, Frame, Start};
 use bytes::Bytes;
 use chassis::operation_span::OperationSpan;
 use chassis::problem::Problem;
 use consensus::{GroupId, NodeId, Term};
 use erased::boxed;
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use messaging::catalog::{CATALOG, Catalog};
 use runtime::Spawn as _;
 use telemetry::trace::Span;
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 
 use super::cursor::{Cursor, LogPosition};
 use super::exact_state::{PartName, write_state};
+use super::sources::SourceSelector;
 use super::{ArchiveError, FORMAT_VERSION, Record, finish_span};
 use crate::backup::download::{Aborted, QUEUED_CHUNKS, READ_TIMEOUT, STALL_TIMEOUT, body_stream};
 use crate::backup::lease::Lease;
@@ -41,13 +43,14 @@ struct Base {
     catalog: Catalog,
     /// The broker that has the capture of each group. Groups that were deleted meanwhile are absent.
     origins: BTreeMap<GroupId, NodeId>,
+    /// The unavailable groups that the base lacks.
+    omitted: Vec<GroupId>,
     cursor: Cursor,
     /// No capture has an entry with a later Unix time.
     captured_ms: u64,
 }
 
 struct CapturedGroup {
-    id: GroupId,
     node: NodeId,
     position: LogPosition,
 }
@@ -86,9 +89,10 @@ impl Backups {
             }
         }
         // Every log is pinned before the first capture, so that it continues after that.
-        let mut cursor = Cursor::new();
-        self.survey(&self.node.local_catalog().await?, &cursor).await;
+        let mut cursor = Cursor { accepts_lag: request.accepts_lag, ..Cursor::new() };
+        let surveys = self.survey(&self.node.local_catalog().await?, &cursor).await;
         cursor.head.time_ms = self.wall_ms();
+        cursor.newest_ms = cursor.head.time_ms;
 
         self.node.catalog.barrier().await?;
         let read_catalog = |machine: &mut CatalogMachine, index| (machine.state.clone(), index);
@@ -98,19 +102,65 @@ impl Backups {
         cursor.next_group = catalog.next_group();
 
         let lease = Lease::new(self);
-        let ids: Vec<GroupId> = catalog.groups().keys().copied().collect();
+        let optional = optional_groups(&request.omissions, &catalog);
+        let selector = SourceSelector::new(self.node.id(), &catalog, &surveys);
+        let mut ids: Vec<GroupId> = catalog.groups().keys().copied().collect();
+        let mut omitted: Vec<GroupId> = ids
+            .extract_if(.., |id| {
+                optional.contains(&*id) && selector.lacks_quorum(&catalog.groups()[&*id])
+            })
+            .collect();
+        let mut origins = BTreeMap::new();
         let captures = stream::iter(ids).map(|id| {
             let stored_parts = stored_parts.remove(&id).unwrap_or_default();
-            capture_group(&lease, &catalog, id, stored_parts)
+            let capture = capture_group(&lease, &catalog, id, stored_parts);
+            async move { (id, capture.await) }
         });
-        let captured: Vec<_> = captures.buffer_unordered(CONCURRENCY).try_collect().await?;
-        let mut origins = BTreeMap::new();
-        for CapturedGroup { id, node, position } in captured.into_iter().flatten() {
-            origins.insert(id, node);
-            cursor.groups.insert(id, position);
+        let mut captures = captures.buffer_unordered(CONCURRENCY);
+        while let Some((id, captured)) = captures.next().await {
+            match captured {
+                Ok(Some(CapturedGroup { node, position })) => {
+                    origins.insert(id, node);
+                    cursor.groups.insert(id, position);
+                }
+                Ok(None) => {}
+                Err(_) if optional.contains(&id) => omitted.push(id),
+                Err(error) => return Err(error),
+            }
         }
+        drop(captures);
+        if omitted.is_empty()
+            && let Err(error) = self.await_commit_markers().await
+            && request.omissions == Omissions::None
+        {
+            return Err(error);
+        }
+        // Every group starts at the time of the pin.
+        cursor.advance_time(&BTreeSet::new());
         let captured_ms = self.wall_ms().max(cursor.head.time_ms + 1);
-        Ok(Base { start, lease, catalog, origins, cursor, captured_ms })
+        Ok(Base { start, lease, catalog, origins, omitted, cursor, captured_ms })
+    }
+
+    /// Waits until the captured commits of Kafka transactions have their markers. A restore knows only the
+    /// participants of later ones.
+    async fn await_commit_markers(&self) -> Result<(), ArchiveError> {
+        let hold = Box::pin(self.transactions.hold_commits()).await;
+        hold.map(drop).map_err(|error| ArchiveError::Group {
+            group: "the Kafka transactions".to_owned(),
+            cause: SourceError::Unavailable(error.to_string()),
+        })
+    }
+}
+
+/// Returns the groups that the base may lack.
+fn optional_groups(omissions: &Omissions, catalog: &Catalog) -> BTreeSet<GroupId> {
+    match omissions {
+        Omissions::Any => catalog.groups().keys().copied().collect(),
+        Omissions::AsAt(cursor) => {
+            let groups = Cursor::decode(cursor).into_iter().flat_map(|cursor| cursor.groups);
+            groups.filter(|(_, position)| position.is_omitted()).map(|(id, _)| id).collect()
+        }
+        _ => BTreeSet::new(),
     }
 }
 
@@ -131,7 +181,7 @@ async fn capture_group(
     let (node, SourceReply::OpenedExact { term, index }) = opened.map_err(failed)? else {
         return Err(failed(SourceError::Lost));
     };
-    Ok(Some(CapturedGroup { id, node, position: LogPosition::new(index, term) }))
+    Ok(Some(CapturedGroup { node, position: LogPosition::new(index, term) }))
 }
 
 impl Base {
@@ -140,8 +190,8 @@ impl Base {
             written = self.write_groups(&output) => written?,
             never = self.renew_pins() => match never {},
         }
-        let cursor = self.write_changes(&output).await?;
-        output.send_frame(&cursor.checkpoint()).await?;
+        let checkpoint = self.write_changes(&output).await?;
+        output.send_frame(&Frame::Checkpoint(checkpoint)).await?;
         output.send_frame(&Frame::End).await?;
         output.send(None).await
     }
@@ -191,15 +241,17 @@ impl Base {
         Ok(())
     }
 
-    /// Returns the cursor at the end of the base.
-    async fn write_changes(&self, output: &Output) -> Result<Cursor, ArchiveError> {
+    /// Returns the checkpoint at the end of the base.
+    async fn write_changes(&self, output: &Output) -> Result<Checkpoint, ArchiveError> {
         output.send_frame(&Frame::Part { name: "changes".to_owned(), is_reusable: false }).await?;
         let mut cursor = self.cursor.clone();
+        let mut catalog = self.catalog.clone();
         let new_retry = || Retry::new(BACKOFF, Limit::Deadline(Instant::now() + READ_TIMEOUT));
         let mut retry = new_retry();
         while cursor.head.time_ms < self.captured_ms {
             let batch = self.lease.backups().next_batch(cursor).await?;
             cursor = batch.cursor;
+            catalog = batch.catalog;
             for frame in batch.data {
                 output.send(Some(frame)).await?;
             }
@@ -208,7 +260,9 @@ impl Base {
                 None => retry = new_retry(),
             }
         }
-        Ok(cursor)
+        let omitted = LogPosition { through_ms: cursor.head.time_ms, ..LogPosition::OMITTED };
+        cursor.groups.extend(self.omitted.iter().map(|id| (*id, omitted)));
+        Ok(cursor.checkpoint(&catalog))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Collects one batch of changes from all groups, and advances the cursor.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use archive::{BATCH_BYTES, Operation};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use consensus::{GroupId, Index, NodeId};
 use erased::SortErased as _;
 use messaging::catalog::{CATALOG, Catalog};
 
-use super::cursor::{Cursor, LogPosition};
+use super::cursor::{Cursor, LogPosition, group_title};
 use super::log_reader::{LogRead, LogTail, ReadFailure, ReadLogs};
 use super::operations::OperationList;
 use super::sources::{GroupPlan, LogSource, SourceSelector};
@@ -31,6 +31,9 @@ pub(super) struct Batch {
     pub(super) cursor: Cursor,
     /// The failure of a group that holds back the checkpoint.
     pub(super) unavailable: Option<ArchiveError>,
+    pub(super) catalog: Catalog,
+    /// As [`archive::lag::Lag::needs_base`].
+    pub(super) needs_base: bool,
 }
 
 /// A group whose entries are still to be read.
@@ -54,6 +57,9 @@ struct Collector<'a> {
     /// The entries that were read. The catalog has the lowest ID, so it comes first.
     tails: BTreeMap<GroupId, LogTail>,
     unavailable: Option<ArchiveError>,
+    unavailable_groups: BTreeSet<GroupId>,
+    /// The frames for deleted groups whose last entries may be lost.
+    truncations: Vec<Bytes>,
 }
 
 impl Backups {
@@ -73,12 +79,14 @@ impl Backups {
         let mut collector = Collector {
             backups: self,
             catalog: &catalog,
-            selector: SourceSelector::new(node.id(), &catalog, &surveys, &cursor),
+            selector: SourceSelector::new(node.id(), &catalog, &surveys),
             cursor,
             started_ms,
             budget: BATCH_BYTES,
             tails: BTreeMap::new(),
             unavailable: None,
+            unavailable_groups: BTreeSet::new(),
+            truncations: Vec::new(),
         };
         // A restore must know a group before it gets its entries.
         if collector.read_catalog(catalog_index).await? {
@@ -107,11 +115,16 @@ impl Collector<'_> {
             let reason = "too many partitions and queues were created since the last checkpoint";
             return Err(ArchiveError::Gap(reason.to_owned()));
         }
-        self.cursor.groups.extend(new_groups.map(|id| (GroupId(id), LogPosition::START)));
+        let start = LogPosition { through_ms: self.cursor.newest_ms, ..LogPosition::START };
+        self.cursor.groups.extend(new_groups.map(|id| (GroupId(id), start)));
         self.cursor.next_group = self.catalog.next_group();
         let mut reads = Vec::new();
         for (group, position) in self.cursor.groups.clone() {
-            if group != CATALOG {
+            if position.is_omitted() && self.selector.is_deleted(group) {
+                self.cursor.groups.remove(&group);
+            } else if position.is_omitted() {
+                self.unavailable_groups.insert(group);
+            } else if group != CATALOG {
                 reads.extend(self.plan(group, position, Index(u64::MAX))?);
             }
         }
@@ -120,7 +133,7 @@ impl Collector<'_> {
         self.read(reads).await
     }
 
-    /// Returns `None` if the group is unchanged.
+    /// Returns `None` if the group has nothing to read.
     fn plan(
         &mut self,
         group: GroupId,
@@ -136,7 +149,9 @@ impl Collector<'_> {
                 let failure = SourceError::no_replica();
                 Ok(Some(PendingRead { group, position, limit, sources: sources.into(), failure }))
             }
-            GroupPlan::Lost => Err(self.gap(group, "the brokers no longer have the entries")),
+            GroupPlan::Lost => {
+                self.truncate(group, "the brokers no longer have the entries").map(|()| None)
+            }
         }
     }
 
@@ -190,10 +205,29 @@ impl Collector<'_> {
     /// Handles a group that no replica could provide.
     fn give_up(&mut self, read: PendingRead) -> Result<(), ArchiveError> {
         if self.selector.is_deleted(read.group) {
-            return Err(self.gap(read.group, "no quorum can confirm the last entries"));
+            return self.truncate(read.group, "no quorum can confirm the last entries");
         }
-        let group = self.title(read.group);
+        self.unavailable_groups.insert(read.group);
+        let group = group_title(self.catalog, read.group);
         self.unavailable.get_or_insert(ArchiveError::Group { group, cause: read.failure });
+        Ok(())
+    }
+
+    /// Ends the log of a deleted group at its recovery point, because a new base would not have its
+    /// entries either. Any other group needs a new base.
+    fn truncate(&mut self, group: GroupId, cause: &str) -> Result<(), ArchiveError> {
+        if !self.selector.is_deleted(group) || !self.cursor.accepts_lag {
+            return Err(self.gap(group, cause));
+        }
+        if let Some(position) = self.cursor.groups.remove(&group) {
+            tracing::debug!(
+                group = group.0,
+                cause,
+                "the archive may lack the last entries of a deleted group"
+            );
+            let time_ms = position.through_ms.max(self.cursor.head.time_ms);
+            self.truncations.push(Record::Truncated { group, time_ms }.frame());
+        }
         Ok(())
     }
 
@@ -202,7 +236,7 @@ impl Collector<'_> {
         if self.selector.is_deleted(group) {
             self.cursor.groups.remove(&group);
         } else if let Some(position) = self.cursor.groups.get_mut(&group) {
-            position.through_ms = self.started_ms;
+            position.through_ms = position.through_ms.max(self.started_ms);
         }
     }
 
@@ -231,28 +265,32 @@ impl Collector<'_> {
                 self.complete(group);
             }
         }
+        data.append(&mut self.truncations);
         if !data.is_empty() {
             data.insert(0, Record::Batch(clock).frame());
         }
         self.cursor.head.skew_ms = skew_ms;
         // The groups that the cursor does not list yet may have entries of any time.
         if self.cursor.next_group == self.catalog.next_group() {
-            self.cursor.advance_time();
+            self.cursor.advance_time(&self.unavailable_groups);
         }
         let operations = operations.finish();
-        Batch { data, operations, cursor: self.cursor, unavailable: self.unavailable }
+        let needs_base = self.cursor.lagging().all(|(_, position)| position.is_omitted())
+            && self.cursor.lagging().any(|(group, _)| self.selector.has_quorum(*group));
+        let catalog = self.catalog.clone();
+        Batch {
+            data,
+            operations,
+            cursor: self.cursor,
+            unavailable: self.unavailable,
+            catalog,
+            needs_base,
+        }
     }
 
     fn gap(&self, group: GroupId, cause: &str) -> ArchiveError {
-        ArchiveError::Gap(format!("cannot continue the log of {}: {cause}", self.title(group)))
-    }
-
-    fn title(&self, group: GroupId) -> String {
-        match self.catalog.groups().get(&group) {
-            Some(placement) => placement.kind.to_string(),
-            None if group == CATALOG => "the catalog".to_owned(),
-            None => format!("a deleted partition or queue (group {})", group.0),
-        }
+        let title = group_title(self.catalog, group);
+        ArchiveError::Gap(format!("cannot continue the log of {title}: {cause}"))
     }
 }
 

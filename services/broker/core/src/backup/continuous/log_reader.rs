@@ -51,7 +51,7 @@ pub(super) enum Completeness {
     AfterBarrier,
     /// It has already, because it is the most advanced replica of a deleted group.
     Final,
-    /// It may never, because it is not a member.
+    /// It may never, because it is not a member or has no quorum.
     Partial,
 }
 

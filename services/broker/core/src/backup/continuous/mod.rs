@@ -6,17 +6,20 @@
 //!             ─ ReadLogs ───▶ log_reader (on a broker with a replica) ─▶ WAL
 //! ```
 //!
-//! **Invariant:** a batch continues every group exactly at its cursor, or the archiver needs a new base.
+//! **Invariant:** a batch continues each existing group exactly at its cursor, or the archiver needs a new base.
 //! **Invariant:** an entry that a later batch sends has a later time than every earlier checkpoint.
 //! **Invariant:** a command that a broker proposes as the result of another never has the earlier time.
 
 mod base;
 mod batch;
 mod cursor;
+mod cut;
+mod dependencies;
 mod exact_state;
 mod log_reader;
 mod operations;
 mod record;
+pub(crate) mod restart_pin;
 mod sources;
 mod survey;
 
@@ -34,7 +37,8 @@ use crate::error::AdminError;
 use crate::features::Feature;
 use cursor::Cursor;
 
-pub use cursor::CursorHead;
+pub use cursor::{CursorHead, RecoveryPoints, group_title};
+pub use cut::{Cut, EarlierPoint, TimedEntry};
 pub(super) use exact_state::{ExactState, PartName};
 pub(crate) use log_reader::ReadLogs;
 pub use record::{BatchClock, FORMAT_VERSION, Record};
@@ -110,7 +114,7 @@ impl Backups {
         let start = self.start_frame().await?;
         let batch = if start.history == request.history {
             let cursor = Cursor::decode(&request.cursor).ok_or(ArchiveError::InvalidCursor)?;
-            self.next_batch(cursor).await
+            self.next_batch(Cursor { accepts_lag: request.accepts_lag, ..cursor }).await
         } else {
             Err(ArchiveError::Gap("the cluster has another history than the archive".to_owned()))
         };
@@ -123,7 +127,13 @@ impl Backups {
             }
             batch => batch?,
         };
-        let lag_ms = self.wall_ms().saturating_sub(batch.cursor.head.time_ms);
+        let mut checkpoint = batch.cursor.checkpoint(&batch.catalog);
+        if let Some(lag) = &mut checkpoint.lag {
+            lag.needs_base = batch.needs_base;
+        }
+        let point_ms =
+            if request.accepts_lag { checkpoint.newest_ms() } else { checkpoint.time_ms };
+        let lag_ms = self.wall_ms().saturating_sub(point_ms);
         let is_stalled = batch.data.is_empty() && lag_ms > MAX_SILENT_STALL_MS;
         if let Some(error) = batch.unavailable.filter(|_| is_stalled) {
             return Err(error);
@@ -135,7 +145,7 @@ impl Backups {
         for operation in batch.operations {
             frames.push(archive::encode(&Frame::Operation(operation)));
         }
-        frames.push(archive::encode(&batch.cursor.checkpoint()));
+        frames.push(archive::encode(&Frame::Checkpoint(checkpoint)));
         frames.push(archive::encode(&Frame::End));
         Ok(frames)
     }

@@ -3,7 +3,7 @@
 //! ```text
 //! base    = Base  group …  batch …            the catalog is the first group
 //! group   = Group  State …  Retained …  Messages …
-//! batch   = Batch  Entries …                  the catalog's entries come first
+//! batch   = Batch  Entries …  Truncated …     the catalog's entries come first
 //! ```
 
 use std::ops::RangeInclusive;
@@ -36,6 +36,8 @@ pub enum Record {
     Batch(BatchClock),
     /// Consecutive entries that continue the log of a group.
     Entries { group: GroupId, first: Index, payloads: Vec<Bytes> },
+    /// The entries of a deleted group after the Unix time `time_ms` may be lost. Release 0.3.0 rejects it.
+    Truncated { group: GroupId, time_ms: u64 },
 }
 
 impl Record {
@@ -80,6 +82,13 @@ mod tests {
     use messaging::queue::QueueCommand;
 
     use super::*;
+
+    /// Existing archives contain these bytes.
+    #[test]
+    fn truncation_has_stable_encoding() {
+        let record = Record::decode(&[7, 2, 9]);
+        assert!(matches!(record, Some(Record::Truncated { group: GroupId(2), time_ms: 9 })));
+    }
 
     #[test]
     fn entry_time_is_wall_time_between_previous_checkpoint_and_read() {

@@ -6,7 +6,7 @@ use consensus::{GroupId, Index, NodeId};
 use erased::SortErased as _;
 use messaging::catalog::{CATALOG, Catalog, Placement};
 
-use super::cursor::{Cursor, LogPosition};
+use super::cursor::LogPosition;
 use super::log_reader::Completeness;
 use super::survey::{LogStatus, Surveys};
 
@@ -36,21 +36,34 @@ pub(super) struct SourceSelector<'a> {
     me: NodeId,
     catalog: &'a Catalog,
     surveys: &'a Surveys,
-    /// No broker has restarted or removed a needed replica since the previous checkpoint.
-    is_fully_pinned: bool,
+    /// No broker has restarted or removed a needed replica since this Unix time.
+    pinned_since_ms: u64,
 }
 
 impl<'a> SourceSelector<'a> {
-    pub(super) fn new(
-        me: NodeId,
-        catalog: &'a Catalog,
-        surveys: &'a Surveys,
-        cursor: &Cursor,
-    ) -> Self {
-        let is_fully_pinned = catalog.brokers().keys().all(|node| {
-            surveys.get(node).is_some_and(|survey| survey.pinned_since_ms <= cursor.head.time_ms)
+    pub(super) fn new(me: NodeId, catalog: &'a Catalog, surveys: &'a Surveys) -> Self {
+        let pinned_since = catalog
+            .brokers()
+            .keys()
+            .map(|node| surveys.get(node).map_or(u64::MAX, |survey| survey.pinned_since_ms));
+        Self { me, catalog, surveys, pinned_since_ms: pinned_since.max().unwrap_or(0) }
+    }
+
+    /// Returns true if so many brokers of the group have not responded that a barrier would time out.
+    pub(super) fn lacks_quorum(&self, placement: &Placement) -> bool {
+        let silent = placement.nodes().filter(|node| {
+            self.catalog.brokers().contains_key(node) && !self.surveys.contains_key(node)
         });
-        Self { me, catalog, surveys, is_fully_pinned }
+        placement.move_.is_none() && 2 * silent.count() >= placement.replicas.len()
+    }
+
+    /// Returns true if a majority of the group's replicas is running.
+    pub(super) fn has_quorum(&self, group: GroupId) -> bool {
+        let Some(placement) = self.catalog.groups().get(&group) else { return false };
+        let running = placement.nodes().filter(|node| {
+            self.surveys.get(node).is_some_and(|survey| survey.logs.contains_key(&group))
+        });
+        running.count() > placement.replicas.len() / 2
     }
 
     pub(super) fn is_deleted(&self, group: GroupId) -> bool {
@@ -72,27 +85,33 @@ impl<'a> SourceSelector<'a> {
                 None => {}
             }
         }
-        if self.is_deleted(group) && self.is_fully_pinned && !is_compacted {
+        let is_fully_pinned = self.pinned_since_ms <= position.through_ms;
+        if self.is_deleted(group) && is_fully_pinned && !is_compacted {
             return Self::plan_deleted(&replicas, position.index);
         }
         replicas.sort_erased_by_key(|(node, applied)| {
             let bonus = if *node == self.me { MAX_LOCAL_LAG } else { 0 };
             Reverse(applied.0 + bonus)
         });
-        let mut members = Vec::new();
-        let mut former_members = Vec::new();
+        let lacks_quorum = placement.is_some_and(|placement| self.lacks_quorum(placement));
+        let mut sources = Vec::new();
+        let mut partial_sources = Vec::new();
         for (node, applied) in replicas {
-            if placement.is_none_or(|placement| placement.replica(node).is_some()) {
-                members.push(LogSource { node, completeness: Completeness::AfterBarrier });
-            } else if applied > position.index {
-                former_members.push(LogSource { node, completeness: Completeness::Partial });
+            let can_confirm = !lacks_quorum
+                && placement.is_none_or(|placement| placement.replica(node).is_some());
+            if can_confirm {
+                sources.push(LogSource { node, completeness: Completeness::AfterBarrier });
+            }
+            if applied > position.index && (!can_confirm || self.is_deleted(group)) {
+                partial_sources.push(LogSource { node, completeness: Completeness::Partial });
             }
         }
-        members.extend(former_members);
-        if members.is_empty() && (is_compacted || self.is_deleted(group)) {
+        sources.extend(partial_sources);
+        // Without a quorum, a new base would lack the group, and a broker that returns may have its entries.
+        if sources.is_empty() && !lacks_quorum && (is_compacted || self.is_deleted(group)) {
             return GroupPlan::Lost;
         }
-        GroupPlan::Read(members)
+        GroupPlan::Read(sources)
     }
 
     /// A further commit, including that of a new membership, would be in the logs of a majority.

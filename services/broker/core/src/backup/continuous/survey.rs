@@ -3,6 +3,7 @@
 //! A survey reads only memory and wakes no group, which makes the poll of an idle cluster cheap.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use consensus::{GroupId, Index, NodeId};
 use erased::join_all;
@@ -10,13 +11,21 @@ use messaging::catalog::{CATALOG, Catalog};
 use serde::{Deserialize, Serialize};
 
 use super::cursor::Cursor;
-use crate::backup::Backups;
+use crate::backup::{Backups, Sessions};
 use crate::node::Node;
-use crate::route::{OpKind, PeerRequest};
+use crate::route::{OpKind, PeerRequest, wire};
+
+/// A slower broker counts as unavailable, so that the archiver's request does not time out.
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The request for a [`Survey`].
 #[derive(Serialize, Deserialize)]
-pub(crate) struct SurveyLogs(Cursor);
+pub(crate) struct SurveyLogs {
+    cursor: Cursor,
+    /// The broker keeps its logs after a restart. The archiver of 0.3.0 does not ask for that.
+    #[serde(deserialize_with = "wire::default_if_absent")]
+    is_durable: bool,
+}
 
 impl PeerRequest for SurveyLogs {
     const KIND: OpKind = OpKind::SurveyLogs;
@@ -47,8 +56,12 @@ pub(super) enum LogStatus {
 pub(super) type Surveys = BTreeMap<NodeId, Survey>;
 
 impl SurveyLogs {
-    pub(crate) fn execute(&self, node: &Node) -> Survey {
-        let Self(cursor) = self;
+    pub(crate) fn execute(&self, sessions: &Sessions) -> Survey {
+        let Self { cursor, is_durable } = self;
+        let node = &sessions.node;
+        if *is_durable {
+            sessions.pin_renewed.notify_one();
+        }
         let pinned_for = node.groups.pin_log(cursor.holder, cursor.pin());
         let now_ms = node.skew().to_wall(node.now_ms());
         let wal = node.groups.wal();
@@ -74,16 +87,19 @@ impl SurveyLogs {
 impl Backups {
     /// Renews the pin of `cursor` on all brokers, and returns their surveys.
     pub(super) async fn survey(&self, catalog: &Catalog, cursor: &Cursor) -> Surveys {
-        let request = &SurveyLogs(cursor.clone());
+        let request = &SurveyLogs { cursor: cursor.compact(), is_durable: cursor.accepts_lag };
         let me = self.node.id();
         let others = catalog.brokers().keys().copied().filter(|node| *node != me);
-        let calls = others
-            .map(|node| async move { (node, self.router.call(node, CATALOG, request).await) });
-        let mut surveys = Surveys::from([(me, request.execute(&self.node))]);
+        let calls = others.map(|node| async move {
+            let call = self.router.call(node, CATALOG, request);
+            (node, tokio::time::timeout(TIMEOUT, call).await)
+        });
+        let mut surveys = Surveys::from([(me, request.execute(&self.sessions))]);
         for (node, reply) in join_all(calls.collect::<Vec<_>>()).await {
             match reply {
-                Ok(survey) => drop(surveys.insert(node, survey)),
-                Err(error) => {
+                Ok(Ok(survey)) => drop(surveys.insert(node, survey)),
+                Err(_elapsed) => tracing::debug!(%node, "the renewal of a log pin has timed out"),
+                Ok(Err(error)) => {
                     tracing::debug!(%node, %error, "cannot renew the log pin of a broker")
                 }
             }
