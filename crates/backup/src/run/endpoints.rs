@@ -1,10 +1,12 @@
 //! The [`Source`] that reaches a service over HTTP, directly or through a gateway.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use api::archive_status::ARCHIVE_STATUS;
+use api::replica::MEMBER_URLS_HEADER;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cli::companion::SharedArgs;
@@ -29,13 +31,17 @@ const BASE_TIMEOUT: Duration = Duration::from_secs(120);
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Endpoints {
-    endpoints: Vec<Endpoint>,
+    endpoints: Vec<Arc<Endpoint>>,
+    /// The other members of a replica group, which may have replaced all of `endpoints`.
+    members: Mutex<Vec<Arc<Endpoint>>>,
     current: AtomicUsize,
     clients: ClientFactory,
     /// The service that the user has named.
     service: Option<Service>,
     /// An endpoint has identified itself as a coordinator.
     is_coordinator: AtomicBool,
+    /// An endpoint has identified itself as a replica node. A gateway follows the members by itself.
+    is_replica: AtomicBool,
     standby_pins: Mutex<StandbyPins>,
 }
 
@@ -43,6 +49,12 @@ struct Endpoint {
     url: Url,
     /// Created once the endpoint has identified itself.
     client: OnceCell<Client>,
+}
+
+impl Endpoint {
+    fn new(url: Url) -> Arc<Self> {
+        Arc::new(Self { url, client: OnceCell::new() })
+    }
 }
 
 impl Endpoints {
@@ -59,13 +71,14 @@ impl Endpoints {
             urls = shared.local_urls(service.into())?;
         }
         let clients = ClientFactory::new(shared)?;
-        let endpoints = urls.into_iter().map(|url| Endpoint { url, client: OnceCell::new() });
         Ok(Self {
-            endpoints: endpoints.collect(),
+            endpoints: urls.into_iter().map(Endpoint::new).collect(),
+            members: Mutex::default(),
             current: AtomicUsize::new(0),
             clients,
             service,
             is_coordinator: AtomicBool::new(false),
+            is_replica: AtomicBool::new(false),
             standby_pins: Mutex::default(),
         })
     }
@@ -84,7 +97,7 @@ impl Endpoints {
 
     /// Returns the client of the endpoint at `index`, which wraps around.
     pub(crate) async fn client(&self, index: usize) -> Result<&Client, ServiceError> {
-        let Endpoint { url, client } = &self.endpoints[index % self.endpoints.len()];
+        let Endpoint { url, client } = &*self.endpoints[index % self.endpoints.len()];
         client.get_or_try_init(|| self.connect(url)).await
     }
 
@@ -117,8 +130,25 @@ impl Endpoints {
             (found, _) => {
                 let is_coordinator = found == Service::Coordinator.program();
                 self.is_coordinator.fetch_or(is_coordinator, Ordering::Relaxed);
+                self.is_replica.fetch_or(found == Service::Replica.program(), Ordering::Relaxed);
                 Ok(direct)
             }
+        }
+    }
+
+    fn current_endpoint(&self) -> Arc<Endpoint> {
+        let members = self.members.lock();
+        let mut all = self.endpoints.iter().chain(members.iter());
+        Arc::clone(all.nth(self.current.load(Ordering::Relaxed)).unwrap_or(&self.endpoints[0]))
+    }
+
+    /// Takes the members that the node at `source` has `listed` as further endpoints.
+    fn follow_members(&self, source: &Url, listed: &str) {
+        let mut urls = usable_members(source, listed);
+        urls.retain(|url| self.endpoints.iter().all(|given| given.url != *url));
+        let mut members = self.members.lock();
+        if !members.iter().map(|member| &member.url).eq(&urls) {
+            *members = urls.into_iter().map(Endpoint::new).collect();
         }
     }
 
@@ -132,8 +162,8 @@ impl Endpoints {
 #[async_trait]
 impl Source for Endpoints {
     async fn post(&self, route: &'static str, request: Bytes) -> Result<Body, ServiceError> {
-        let index = self.current.load(Ordering::Relaxed) % self.endpoints.len();
-        let Endpoint { url, client } = &self.endpoints[index];
+        let endpoint = self.current_endpoint();
+        let Endpoint { url, client } = &*endpoint;
         let client = client.get_or_try_init(|| self.connect(url)).await?;
         if route == archive::CHANGES_ROUTE && self.is_coordinator.load(Ordering::Relaxed) {
             self.renew_standby_pins(url, &request);
@@ -142,6 +172,11 @@ impl Source for Endpoints {
         let call = client.call(Method::POST, route).body(archive::MEDIA_TYPE, request);
         let response = call.accept(archive::MEDIA_TYPE).timeout(timeout).stream().await;
         let response = response.map_err(|error| failure(url, &error))?.idle_timeout(timeout);
+        if self.is_replica.load(Ordering::Relaxed)
+            && let Some(listed) = response.headers.get(MEMBER_URLS_HEADER)
+        {
+            self.follow_members(url, listed.to_str().unwrap_or_default());
+        }
         let chunks =
             stream::try_unfold((response, url.clone()), |(mut response, url)| async move {
                 let chunk = response.chunk().await.map_err(|error| failure(&url, &error))?;
@@ -151,12 +186,26 @@ impl Source for Endpoints {
     }
 
     fn fail_over(&self) {
-        self.current.fetch_add(1, Ordering::Relaxed);
+        let next = self.current.load(Ordering::Relaxed) + 1;
+        self.current.store(next % self.endpoint_count(), Ordering::Relaxed);
     }
 
     fn endpoint_count(&self) -> usize {
-        self.endpoints.len()
+        self.endpoints.len() + self.members.lock().len()
     }
+}
+
+/// Returns the `listed` URLs to which the token may go. They have the scheme of `source`, and are
+/// loopback URLs only if `source` is one.
+fn usable_members(source: &Url, listed: &str) -> Vec<Url> {
+    let is_loopback = |url: &Url| {
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    };
+    let mut urls: Vec<Url> = listed.split(' ').filter_map(|url| url.parse().ok()).collect();
+    urls.retain(|url| url.scheme() == source.scheme());
+    urls.retain(|url| is_loopback(source) || !is_loopback(url));
+    urls
 }
 
 fn failure(url: &Url, error: &client::Error) -> ServiceError {
@@ -169,5 +218,17 @@ fn failure(url: &Url, error: &client::Error) -> ServiceError {
             format!("{text}; archiving needs a coordinator, broker or replica of 0.3.0 or later"),
         ),
         _ => ServiceError::Failed(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_of_remote_tls_node_exclude_plain_and_loopback_urls() {
+        let listed = "https://b:6300 http://c:6300 https://127.0.0.1:6300 invalid";
+        let urls = usable_members(&"https://a:6300".parse().unwrap(), listed);
+        assert_eq!(urls.iter().map(Url::as_str).collect::<Vec<_>>(), ["https://b:6300/"]);
     }
 }
