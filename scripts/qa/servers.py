@@ -116,7 +116,7 @@ def check_running(name: str, process: AnyProcess, directory: Path) -> None:
         raise RuntimeError(f"{name} exited with status {process.returncode}:\n{log}")
 
 
-def wait_until_ready(node: Node, process: AnyProcess, directory: Path) -> None:
+def wait_until_ready(node: Node, process: AnyProcess, directory: Path, seconds: float = TIMEOUT_SECONDS) -> None:
     def responds() -> bool:
         check_running(node.name, process, directory)
         try:
@@ -124,4 +124,4 @@ def wait_until_ready(node: Node, process: AnyProcess, directory: Path) -> None:
         except OSError:
             return False
 
-    wait_until(f"{node.name} is ready", responds)
+    wait_until(f"{node.name} is ready", responds, seconds)

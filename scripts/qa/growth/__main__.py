@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from qa import namespaces
 from qa.growth import ageing, broker, coordinator, copies, disk, replica
+from qa.growth.recovery import DRILLS
 from qa.growth.report import HEADER, Comparison, compare
 from qa.growth.run import Dimension, measure
 
@@ -32,7 +33,7 @@ def parse_arguments() -> argparse.Namespace:
     if not 0 < arguments.scale <= 100:
         parser.error("--scale must be above 0 and at most 100")
     for prefix in arguments.prefixes:
-        if not any(dimension.name.startswith(prefix) for dimension in DIMENSIONS):
+        if not any(dimension.name.startswith(prefix) for dimension in DIMENSIONS + DRILLS):
             parser.error(f"no dimension starts with {prefix!r}; --list prints their names")
     return arguments
 
@@ -55,26 +56,44 @@ def comparisons(dimensions: list[Dimension], scale: float) -> Iterator[Compariso
             yield compare(dimension, usual_run.result(), large_run.result())
 
 
+def run_dimensions(dimensions: list[Dimension], scale: float) -> bool:
+    """Returns true if all have passed."""
+    print(HEADER, flush=True)
+    has_failed = False
+    for comparison in comparisons(dimensions, scale):
+        print("\n".join(comparison.rows), flush=True)
+        for failure in comparison.failures:
+            print(f"failed: {failure}", file=sys.stderr)
+            has_failed = True
+    return not has_failed
+
+
+def run_drill(drill: Dimension, scale: float) -> bool:
+    """Returns true if it has passed."""
+    size = max(1, round(drill.usual_size * scale))
+    print(f"\n{drill.name}, {size:,} {drill.unit}", flush=True)
+    fault = measure(drill, size).fault
+    if fault is not None:
+        print(f"failed: {drill.name}: {fault}", file=sys.stderr)
+    return fault is None
+
+
 def main() -> int:
     arguments = parse_arguments()
     prefixes = tuple(arguments.prefixes) or ("",)
     dimensions = [dimension for dimension in DIMENSIONS if dimension.name.startswith(prefixes)]
+    drills = [drill for drill in DRILLS if drill.name.startswith(prefixes)]
     if arguments.list:
-        for dimension in dimensions:
+        for dimension in dimensions + drills:
             print(f"{dimension.name:28} {dimension.usual_size:>9,} {dimension.unit}")
         return 0
 
     namespaces.enter_if_available()
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
-    print(HEADER, flush=True)
-    has_failed = False
-    for comparison in comparisons(dimensions, arguments.scale):
-        print("\n".join(comparison.rows), flush=True)
-        for failure in comparison.failures:
-            print(f"failed: {failure}", file=sys.stderr)
-            has_failed = True
-    return 1 if has_failed else 0
+    results = [run_dimensions(dimensions, arguments.scale)] if dimensions else []
+    results += [run_drill(drill, arguments.scale) for drill in drills]
+    return 0 if all(results) else 1
 
 
 if __name__ == "__main__":

@@ -27,6 +27,9 @@ class Fault(Exception):
     """The product has missed a bound that holds at every size."""
 
 
+FAULTS = (Fault, RequestError, TimeoutError)
+
+
 @dataclass(frozen=True)
 class Dimension:
     name: str
@@ -51,6 +54,8 @@ class Run:
         self.directory = directory
         self.cleanup = cleanup
         self.costs: list[Cost] = []
+        self.failures: list[str] = []
+        """The missed bounds after which the workload has continued."""
         self.token = self.create_token()
 
     def create_token(self) -> str:
@@ -74,7 +79,7 @@ class Run:
 
     def brokers(self, count: int, settings: Sequence[str] = ()) -> list[Server]:
         ports = {f"n{number}": next(PORTS) for number in range(1, count + 1)}
-        peers = [f'cluster.initial_peers.{name} = "http://127.0.0.1:{port + 1}"' for name, port in ports.items()]
+        peers = initial_peers(ports)
         brokers = [self.launch("broker", name, port, [*peers, *settings]) for name, port in ports.items()]
         for broker in brokers:
             broker.wait_until_ready()
@@ -113,6 +118,11 @@ class Run:
         self.record(operation, Resource.MEMORY, used.memory_bytes, self.size)
 
 
+def initial_peers(ports: dict[str, int]) -> list[str]:
+    """Returns the settings that list the brokers with these names and client ports."""
+    return [f'cluster.initial_peers.{name} = "http://127.0.0.1:{port + 1}"' for name, port in ports.items()]
+
+
 def total_usage(servers: Sequence[Server]) -> Usage:
     return sum((server.usage() for server in servers), Usage())
 
@@ -134,6 +144,6 @@ def measure(dimension: Dimension, size: int) -> Outcome:
         run = Run(size, Path(directory), cleanup)
         try:
             dimension.workload(run)
-        except (Fault, RequestError, TimeoutError) as error:
-            return Outcome(size, run.costs, str(error))
-        return Outcome(size, run.costs)
+        except FAULTS as error:
+            run.failures.append(str(error))
+        return Outcome(size, run.costs, "; ".join(run.failures) if run.failures else None)

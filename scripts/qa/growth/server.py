@@ -60,8 +60,8 @@ class Server:
     def start_again(self) -> None:
         self.process = servers.start(self.node, self.directory)
 
-    def wait_until_ready(self) -> None:
-        servers.wait_until_ready(self.node, self.process, self.directory)
+    def wait_until_ready(self, seconds: float = servers.TIMEOUT_SECONDS) -> None:
+        servers.wait_until_ready(self.node, self.process, self.directory, seconds)
 
     def is_ready(self) -> bool:
         return self.client.attempt("GET", "/readyz").status == 200
