@@ -10,6 +10,8 @@
 #   broker    a restored broker that grows to three nodes, webhooks, the cleaner and relocation
 #   forced    each service through --force-new-cluster
 #   upgrade   the two stores with one node of release 0.2.0; builds it, unless OTHER_VERSION_BIN has its programs
+#   released  the archives of 0.3.0 restore, and upgraded and restored clusters continue them
+#   rolling   each service through a rolling upgrade; builds the latest release, unless OTHER_VERSION_BIN has it
 #   crashes   each service while the archiver is killed at random
 #   s3        each service into SeaweedFS, which is paused and killed; needs micromamba
 #   loss      kills all nodes, and prints the age of the oldest acknowledged write that the archive lacks
@@ -19,7 +21,7 @@
 #   partial_clients  the same with Redis and Kafka clients, with shards, and with large parts while nodes fail
 
 services=(backup broker coordinator gateway replica)
-all_parts=(failover stall tls shards broker forced upgrade crashes s3 loss commands deployment partial partial_clients)
+all_parts=(failover stall tls shards broker forced upgrade released rolling crashes s3 loss commands deployment partial partial_clients)
 short_parts=(failover partial)
 
 ci_steps() {
@@ -37,16 +39,19 @@ install_tool() {
 }
 
 run_part() {
-    local python=python3 filter=()
+    local python=python3 filter=() release
+    # A release that one part builds must not reach the next part.
+    local -x OTHER_VERSION_BIN=${OTHER_VERSION_BIN:-}
     case $1 in
         failover) [ -z "$short" ] || filter=(-k coordinator) ;;
         partial_clients) python=$tools/python/bin/python3 ;;
         broker) python=$tools/kafka/bin/python3 ;;
-        upgrade)
+        upgrade | rolling)
             # shellcheck source=scripts/lib/releases.sh
             source "$root/scripts/lib/releases.sh"
-            OTHER_VERSION_BIN=$(build_release 0.2.0)
-            export OTHER_VERSION_BIN
+            release=$latest_release
+            [ "$1" = rolling ] || release=0.2.0
+            OTHER_VERSION_BIN=$(build_release "$release")
             ;;
     esac
     TMPDIR="$work" isolated "$python" -m unittest --verbose "${filter[@]}" "${test_flags[@]}" \

@@ -16,10 +16,10 @@ RESTORE = ["quartet-backup", "restore", "--from", ARCHIVE]
 
 
 @contextmanager
-def archiving(nodes: list[Node], directory: Path) -> Iterator[None]:
+def archiving(nodes: list[Node], directory: Path, *flags: str) -> Iterator[None]:
     """Archives the earlier writes as a base, and those of the `with` block as changes."""
     endpoints = ",".join(f"127.0.0.1:{node.port}" for node in nodes)
-    command = ["quartet-backup", "run", "--endpoint", endpoints, "--to", ARCHIVE]
+    command = ["quartet-backup", "run", "--endpoint", endpoints, "--to", ARCHIVE, *flags]
     with open_log("archiver", directory) as log:
         archiver = subprocess.Popen(command, cwd=directory, env=environment(), stdout=log, stderr=log)
 
