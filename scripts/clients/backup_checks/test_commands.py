@@ -45,6 +45,27 @@ class CommandTest(Scenario):
         self.archive.start_archiver(cluster, "--allow-other-cluster")
         self.archive.await_present()
 
+    def test_restored_copy_gets_archive_only_after_original_has_stopped(self) -> None:
+        original = self.start_cluster("broker")
+        self.archive.start_archiver(original)
+        self.archive.await_present()
+        original.write("orders", "just-written")
+        copy = self.restore("broker", "now")
+        self.assertEqual(copy.records("orders"), {"just-written"})
+        self.archive.stop_archiver()
+        self.assertEqual(self.archive.start_archiver(copy).wait(180), 1)
+        self.assertIn("which still runs", self.archive.log.read_text())
+        original.kill()
+        self.check_further_use(copy)
+
+    def test_zone_names_and_unix_times_select_same_moment(self) -> None:
+        shutil.copytree(FIXTURE, self.archive.location)
+        self.archive.environment["TZ"] = "Asia/Shanghai"
+        for until in ("2026-07-01 14:00 europe/berlin", "Wed Jul  1 20:00:00 CST 2026", "1782907200"):
+            result = self.archive.attempt("verify", "--until", until)
+            self.assertIn("cannot restore to 2026-07-01T12:00:00.000Z", result.stderr)
+        self.assertIn("ambiguous", self.archive.attempt("verify", "--until", "2026-10-25 02:30 Europe/Berlin").stderr)
+
     def test_idle_service_restores_to_time_with_offset_and_archiver_serves_metrics(self) -> None:
         cluster = self.start_cluster("coordinator", count=1)
         self.archive.start_archiver(cluster, "--listen=127.0.0.1:0")
