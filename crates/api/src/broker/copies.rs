@@ -27,6 +27,13 @@ pub struct ClusterStatus {
     pub groups: u64,
     /// Number of groups with a replica reassignment in progress.
     pub moving: u64,
+    /// Estimate of the reassignments that have yet to start. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<u64>,
+    /// Reassignments that finish per second, averaged over 10 s. Absent if that is less than 1, or if
+    /// none is left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moves_per_second: Option<u64>,
     /// Number of replicas that are waiting to be removed.
     pub leaving: u64,
     /// The copy limit of the responding broker, in MiB/s. Present during a reassignment or a copy,
@@ -45,7 +52,18 @@ impl ClusterStatus {
             cluster;
         let without_copies = |broker| BrokerStatus { broker, incoming: None, outgoing: None };
         let brokers = brokers.into_iter().map(without_copies).collect();
-        Self { cluster_id, leader, revision, groups, moving, leaving, move_mib_per_second, brokers }
+        Self {
+            cluster_id,
+            leader,
+            revision,
+            groups,
+            moving,
+            waiting: None,
+            moves_per_second: None,
+            leaving,
+            move_mib_per_second,
+            brokers,
+        }
     }
 }
 
@@ -56,11 +74,12 @@ pub struct BrokerStatus {
     /// The identity, state and load of the broker.
     #[serde(flatten)]
     pub broker: Broker,
-    /// The replicas that the broker is receiving or catching up on. Absent if there are none.
+    /// The replicas that the broker is receiving or catching up on, including those that have not
+    /// started to move. Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incoming: Option<ReplicaCopies>,
-    /// The replicas that are moving to other brokers. For a draining broker, this includes those
-    /// that have not started to move. Absent if there are none.
+    /// The replicas that are moving to other brokers, including those that have not started to move.
+    /// Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outgoing: Option<ReplicaCopies>,
 }
@@ -71,6 +90,9 @@ pub struct BrokerStatus {
 pub struct ReplicaCopies {
     /// Number of replicas.
     pub replicas: u64,
+    /// Number of these replicas that have not started to move. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<u64>,
     /// The bytes and the remaining time of all of them.
     #[serde(flatten)]
     pub progress: CopyProgress,
@@ -81,7 +103,11 @@ impl ReplicaCopies {
     #[must_use]
     pub fn total(copies: &[CopyProgress]) -> Option<Self> {
         let progress = CopyProgress::total(copies.iter().copied());
-        (!copies.is_empty()).then_some(Self { replicas: copies.len() as u64, progress })
+        (!copies.is_empty()).then_some(Self {
+            replicas: copies.len() as u64,
+            waiting: None,
+            progress,
+        })
     }
 }
 

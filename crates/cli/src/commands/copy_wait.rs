@@ -169,9 +169,14 @@ impl ProgressDisplay {
         }
         let text = remaining.describe();
         if let Some(bar) = &self.bar {
-            let total = self.bytes_done.saturating_add(self.bytes_left.unwrap_or_default());
-            bar.set_length(total.max(1));
-            bar.set_position(self.bytes_done);
+            let seconds_left = remaining.progress.and_then(|progress| progress.seconds_left);
+            let (done, left) = match (self.bytes_left, seconds_left) {
+                // Empty groups take time, but have no bytes.
+                (None | Some(0), Some(seconds)) => (bar.elapsed().as_secs(), seconds),
+                (bytes_left, _) => (self.bytes_done, bytes_left.unwrap_or_default()),
+            };
+            bar.set_length(done.saturating_add(left).max(1));
+            bar.set_position(done);
             bar.set_message(escape::line(&text));
             return;
         }

@@ -172,6 +172,11 @@ async fn list(session: &Session, request: Request<ClusterStatus>) -> anyhow::Res
     let throttle = cluster.move_mib_per_second.map(|throttle| format!(" (limit {throttle} MiB/s)"));
     let throttle = throttle.unwrap_or_default();
     say!("catalog leader: {leader}, groups: {groups}, moving: {moving}{throttle}");
+    if let Some(waiting) = cluster.waiting {
+        let rate = cluster.moves_per_second.map(|rate| format!(", finishing: {rate}/s"));
+        let rate = rate.unwrap_or_default();
+        say!("moves waiting: {waiting}{rate}");
+    }
     for status in &cluster.brokers {
         for (verb, copies) in [("receives", status.incoming), ("gives up", status.outgoing)] {
             let Some(copies) = copies else { continue };

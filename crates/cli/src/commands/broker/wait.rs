@@ -62,7 +62,7 @@ fn remaining_drain(cluster: &ClusterStatus, status: &BrokerStatus) -> Option<Rem
         return None;
     }
     let mut activity = format!("moving {} off {}", count(replicas, "replica"), broker.name);
-    if cluster.moving == 0 {
+    if cluster.moving == 0 && cluster.moves_per_second.is_none() {
         activity.push_str(" (waiting for a move to start)");
     }
     Some(Remaining { activity, progress: status.outgoing.map(|outgoing| outgoing.progress) })
@@ -89,10 +89,37 @@ fn remaining_copies(cluster: &ClusterStatus) -> Option<Remaining> {
     let incoming: Vec<ReplicaCopies> =
         cluster.brokers.iter().filter_map(|status| status.incoming).collect();
     let replicas: u64 = incoming.iter().map(|copies| copies.replicas).sum();
-    let replicas = replicas.max(cluster.moving);
-    let total = CopyProgress::total(incoming.iter().map(|copies| copies.progress));
+    let replicas = replicas.max(cluster.moving + cluster.waiting.unwrap_or(0));
+    let mut total = CopyProgress::total(incoming.iter().map(|copies| copies.progress));
+    if cluster.moves_per_second.is_some() {
+        // The estimates of the brokers also count the groups.
+        total.seconds_left =
+            incoming.iter().filter_map(|copies| copies.progress.seconds_left).max();
+    }
     (replicas > 0).then(|| Remaining {
         activity: format!("copying {}", count(replicas, "replica")),
         progress: (!incoming.is_empty()).then_some(total),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn repair_of_empty_groups_has_count_and_time_between_two_batches() {
+        let status = json!({ "revision": 1, "groups": 900, "moving": 0, "leaving": 0,
+            "waiting": 900, "moves_per_second": 100, "brokers": [{
+            "id": "1", "name": "b1", "client_url": "", "peer_url": "", "up": true,
+            "draining": false, "votes": true, "replicas": 0, "preferred": 0,
+            "incoming": { "replicas": 900, "waiting": 900, "bytes_copied": 0, "bytes_left": 0,
+                "bytes_per_second": 0, "seconds_left": 9, "stalled": false },
+        }] });
+        let status: ClusterStatus = serde_json::from_value(status).unwrap();
+        let remaining = remaining_copies(&status).unwrap();
+        assert_eq!(remaining.activity, "copying 900 replicas");
+        assert_eq!(remaining.progress.unwrap().seconds_left, Some(9));
+    }
 }

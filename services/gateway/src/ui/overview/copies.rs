@@ -116,10 +116,15 @@ fn broker_rows(status: ClusterStatus) -> Vec<CopyRow> {
     for broker in status.brokers {
         for (direction, copies) in [("incoming", broker.incoming), ("outgoing", broker.outgoing)] {
             let Some(copies) = copies else { continue };
+            let mut description =
+                format!("{direction} replicas: {}", format::count(copies.replicas));
+            if let Some(waiting) = copies.waiting {
+                description = format!("{description} ({} waiting)", format::count(waiting));
+            }
             rows.push(CopyRow {
                 service: "broker",
                 node: broker.broker.name.clone(),
-                description: format!("{direction} replicas: {}", format::count(copies.replicas)),
+                description,
                 progress: copies.progress,
             });
         }
@@ -138,7 +143,7 @@ mod tests {
         let status = json!({ "revision": 1, "groups": 2, "moving": 1, "leaving": 0, "brokers": [{
             "id": "1", "name": "<b1>", "client_url": "", "peer_url": "", "up": true,
             "draining": true, "votes": true, "replicas": 2, "preferred": 0,
-            "outgoing": { "replicas": 2, "bytes_copied": 1024, "bytes_left": 3072,
+            "outgoing": { "replicas": 2, "waiting": 1, "bytes_copied": 1024, "bytes_left": 3072,
                 "bytes_per_second": 1024, "seconds_left": 3, "stalled": false },
         }] });
         let copies = Copies { rows: broker_rows(serde_json::from_value(status).unwrap()) };
@@ -146,6 +151,7 @@ mod tests {
         for text in ["&lt;b1&gt;", r#"value="1024" max="4096""#, "3.0 KiB", "1.0 KiB/s", "3 s"] {
             assert!(table.contains(text), "{text} in {table}");
         }
+        assert!(table.contains("outgoing replicas: 2 (1 waiting)"), "{table}");
         assert_eq!(copies.render("replica").into_string(), "");
     }
 }
