@@ -20,6 +20,7 @@ pub const MIN_TENURE: Duration = Duration::from_millis(super::step::MIN_TENURE_M
 
 /// The planner's inputs that are not in the catalog.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct Observations {
     /// The copy limit.
     pub bytes_per_second: u64,
@@ -33,6 +34,7 @@ pub struct Observations {
 
 /// The result of [`plan_batch`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Batch {
     /// The commands, which do not depend on each other.
     pub commands: Vec<CatalogCommand>,
@@ -47,6 +49,7 @@ pub struct Batch {
 
 /// A move that has yet to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct WaitingMove {
     /// The group that moves.
     pub group: GroupId,
@@ -54,6 +57,14 @@ pub struct WaitingMove {
     pub add: Option<NodeId>,
     /// The broker that will lose its replica.
     pub remove: Option<NodeId>,
+}
+
+impl WaitingMove {
+    /// Describes a replica that must leave `node` and has no receiver yet.
+    #[must_use]
+    pub const fn leaving(group: GroupId, node: NodeId) -> Self {
+        Self { group, add: None, remove: Some(node) }
+    }
 }
 
 /// Like [`plan`](super::plan()), but limits the moves by their bytes instead of the counts in `limits`.

@@ -31,9 +31,9 @@ impl Planner {
     }
 
     fn of(cluster: Cluster, size: u64) -> Self {
-        let sizes = cluster.catalog.groups().keys().map(|group| (*group, size)).collect();
-        let observed =
-            Observations { bytes_per_second: 32 * MIB, sizes, ..Observations::default() };
+        let mut observed = Observations::default();
+        observed.bytes_per_second = 32 * MIB;
+        observed.sizes = cluster.catalog.groups().keys().map(|group| (*group, size)).collect();
         Self { cluster, observed }
     }
 

@@ -155,7 +155,7 @@ pub(super) fn with_blocked_drains(
         waiting.iter().map(|planned| (planned.group, planned.remove)).collect();
     for (group, broker) in replicas_to_drain(catalog) {
         if !known.contains(&(group, Some(broker))) {
-            waiting.push(WaitingMove { group, add: None, remove: Some(broker) });
+            waiting.push(WaitingMove::leaving(group, broker));
         }
     }
     waiting
