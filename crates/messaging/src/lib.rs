@@ -75,6 +75,7 @@
 //! - `entry_tag`: the framing of commands that were added to a released state machine.
 //! - [`extension`]: the commands of entry version 7.
 //! - [`skip`]: the command that skips ids after a restore.
+//! - `suspension`: the command that suspends retention and webhooks.
 //! - [`snapshot`]: snapshot versions.
 //! - [`export`]: the state of a group in a backup.
 //! - [`salvage`]: the state of a group whose log is damaged.
@@ -168,3 +169,5 @@ pub mod salvage;
 pub mod skip;
 pub mod snapshot;
 mod sparse;
+#[doc(hidden)]
+pub mod suspension;

@@ -31,6 +31,11 @@ pub struct RestoredIds {
 }
 
 impl RestoredIds {
+    /// Returns the id after those of the groups whose old ids are below `end`.
+    pub(super) fn next_after(&self, end: GroupId) -> u64 {
+        self.next - self.assigned.range(end..).count() as u64
+    }
+
     /// Returns the new id of a group, which is the same in every call.
     pub fn assign(&mut self, old: GroupId, kind: &Kind) -> GroupId {
         if matches!(kind, Kind::Queue { .. }) {
@@ -72,7 +77,31 @@ impl Catalog {
 
     /// Like [`into_restored`](Self::into_restored), for a caller that has already assigned some ids.
     #[must_use]
-    pub fn into_renumbered(mut self, node: NodeId, mut ids: RestoredIds) -> RestoredCatalog {
+    pub fn into_renumbered(self, node: NodeId, ids: RestoredIds) -> RestoredCatalog {
+        self.into_placed(ids, &|_| vec![node])
+    }
+
+    /// Like [`into_renumbered`](Self::into_renumbered). `nodes` receives the id that a group has in the
+    /// backup, and returns its brokers with the preferred leader first.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_placed(
+        mut self,
+        ids: RestoredIds,
+        nodes: &dyn Fn(GroupId) -> Vec<NodeId>,
+    ) -> RestoredCatalog {
+        let groups = self.renumber(ids, nodes);
+        RestoredCatalog { snapshot: self.snapshot()(), groups }
+    }
+
+    /// Returns the new id of each group. The derived fields become stale, so only a snapshot may follow.
+    pub(super) fn renumber(
+        &mut self,
+        mut ids: RestoredIds,
+        nodes: &dyn Fn(GroupId) -> Vec<NodeId>,
+    ) -> BTreeMap<GroupId, GroupId> {
         self.kafka.brokers.clear();
         self.copy_limit = None;
         self.history.end();
@@ -86,11 +115,11 @@ impl Catalog {
         for (old, placement) in std::mem::take(&mut state.groups) {
             let new = ids.assign(old, &placement.kind);
             groups.insert(old, new);
-            state.groups.insert(new, Arc::new(placed_on(node, &placement)));
+            state.groups.insert(new, Arc::new(placed_on(nodes(old), &placement)));
         }
         state.next_group = ids.next;
         self.update_resources(&groups);
-        RestoredCatalog { snapshot: self.snapshot()(), groups }
+        groups
     }
 
     /// Applies the new group ids. Also raises every settings version, so that a group that the
@@ -121,14 +150,15 @@ impl Catalog {
     }
 }
 
-/// A placement with one replica. It keeps the desired count, so it grows when brokers join.
-fn placed_on(node: NodeId, placement: &Placement) -> Placement {
+/// A placement on `nodes`, of which the first leads. It keeps the desired count, so it grows when brokers
+/// join.
+pub(super) fn placed_on(nodes: Vec<NodeId>, placement: &Placement) -> Placement {
     Placement {
         kind: placement.kind.clone(),
         wanted: placement.wanted,
-        founders: vec![node],
-        replicas: vec![Replica { node, since: 0, damaged: false }],
-        preferred: node,
+        replicas: nodes.iter().map(|&node| Replica { node, since: 0, damaged: false }).collect(),
+        preferred: nodes[0],
+        founders: nodes,
         move_: None,
         generation: 0,
         left: Vec::new(),

@@ -30,8 +30,10 @@ mod retired_queues;
 mod routing;
 mod salvage;
 mod settings;
+mod shares;
 mod snapshot;
 mod storage_limits;
+mod suspension;
 mod topic_definition;
 mod topic_settings;
 mod webhook;
@@ -48,6 +50,7 @@ use crate::deleted_names::DeletedNames;
 use crate::ids::{Millis, Name, SubscriptionId};
 use crate::request_results::RequestResults;
 use crate::routing::RoutingTable;
+use crate::suspension::Suspension;
 use changes::Changes;
 
 pub use apply::{CatalogRejection, CatalogReply, Changed};
@@ -61,6 +64,9 @@ pub use groups::{Kind, Load, Move, Placement, Replica, ReplicaStart, Share};
 pub use kafka::{KafkaBroker, KafkaCommand, KeyHash};
 pub use queue_options::QueueChange;
 pub use settings::{QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
+/// This item is internal to Quartet.
+#[doc(hidden)]
+pub use shares::SharePlanner;
 pub use storage_limits::{MAX_STORAGE_LIMITS, StorageLimitCommand, StorageLimits};
 pub use topic_definition::TopicDefinition;
 pub use topic_settings::{CleanupPolicy, TimestampType, TopicCompression, TopicSettings};
@@ -154,6 +160,7 @@ pub struct Catalog {
     retired_queues: OrdMap<GroupId, Name>,
     routing: RoutingTable,
     storage_limits: StorageLimits,
+    suspension: Suspension,
     /// The settings of the topics that have more than the [implied](TopicSettings::implied) ones.
     topic_settings: OrdMap<Name, TopicSettings>,
 }
@@ -170,6 +177,7 @@ impl PartialEq for Catalog {
             && self.retired_queues == other.retired_queues
             && self.routing == other.routing
             && self.storage_limits == other.storage_limits
+            && self.suspension == other.suspension
             && self.copy_limit == other.copy_limit
             && self.topic_settings == other.topic_settings
     }

@@ -4,6 +4,7 @@
 //!
 //! | Order | Tag | Content | Written if |
 //! | --- | --- | --- | --- |
+//! | First | [`suspension::TAG`] | Suspension | an activity is suspended |
 //! | 0 | [`WITH_CAPTURES`] | Captures | a topic or queue has a capture |
 //! | 1 | [`WITH_ROUTING`] | Routing table | the table is not empty, or section 1a follows |
 //! | 1a | [`queue_options::TAG`] | Queue options | a queue has options or an extended name, or a broker was evicted |
@@ -42,6 +43,7 @@ use crate::snapshot::{
     self, SnapshotError, VERSION, WITH_CAPTURES, WITH_COMPACTION, WITH_KAFKA, WITH_REQUESTS,
     WITH_ROUTING, append_section, take_section,
 };
+use crate::suspension::{self, Suspension};
 
 /// The version of a snapshot that starts with the settings of topics.
 const WITH_TOPIC_SETTINGS: u8 = 11;
@@ -50,6 +52,7 @@ impl Catalog {
     /// Captures the state and returns a closure that encodes it, for use on another thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let captured = CatalogSnapshot {
+            suspension: self.suspension,
             captures: self.captures.clone(),
             routing: self.routing.clone(),
             queue_options: self.queue_options.clone(),
@@ -68,6 +71,7 @@ impl Catalog {
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
         let CatalogSnapshot {
+            suspension,
             captures,
             routing,
             queue_options,
@@ -96,6 +100,7 @@ impl Catalog {
             load,
             moving,
             changes: Changes::default(),
+            suspension,
             captures,
             copy_limit,
             deleted_topics,
@@ -114,6 +119,7 @@ impl Catalog {
 
 /// The content of a snapshot, in the stored order.
 struct CatalogSnapshot {
+    suspension: Suspension,
     captures: CaptureTable,
     routing: RoutingTable,
     queue_options: QueueOptionsTable,
@@ -130,6 +136,9 @@ struct CatalogSnapshot {
 impl CatalogSnapshot {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
+        if self.suspension != Suspension::default() {
+            append_section(&mut bytes, suspension::TAG.tag, &self.suspension);
+        }
         if !self.captures.is_empty() {
             append_section(&mut bytes, WITH_CAPTURES, &self.captures);
         }
@@ -170,6 +179,7 @@ impl CatalogSnapshot {
     }
 
     fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let suspension = take_section(&mut bytes, suspension::TAG.tag)?.unwrap_or_default();
         let captures = take_section(&mut bytes, WITH_CAPTURES)?.unwrap_or_default();
         let routing = take_section(&mut bytes, WITH_ROUTING)?.unwrap_or_default();
         let queue_options = take_section(&mut bytes, queue_options::TAG.tag)?.unwrap_or_default();
@@ -182,6 +192,7 @@ impl CatalogSnapshot {
         let kafka = take_section(&mut bytes, WITH_KAFKA)?.unwrap_or_default();
         let body = Body::decode(bytes)?;
         Ok(Self {
+            suspension,
             captures,
             routing,
             queue_options,

@@ -187,7 +187,7 @@ impl Dispatcher {
     pub fn unreserve(&mut self, id: u64) {
         let Some(message) = self.tracked.get(&id).copied() else { return };
         if matches!(message.state, State::Leased { epoch: RESERVATION, .. }) {
-            if message.spec.is_expired(self.now) {
+            if message.spec.is_expired(self.expiry_time(self.now)) {
                 return self.enter(id, State::DeadLettering(Reason::Expired));
             }
             self.requeue(id);
@@ -212,7 +212,7 @@ impl Dispatcher {
             self.tracked.insert(id, message);
         }
         if message.state == State::DeadLettering(Reason::Expired)
-            && !message.spec.is_expired(self.now)
+            && !message.spec.is_expired(self.expiry_time(self.now))
         {
             self.requeue(id);
         }
@@ -264,8 +264,9 @@ impl Dispatcher {
     }
 
     pub(super) fn put_back(&mut self, id: u64, wait: u64) {
+        let expiry_time = self.expiry_time(self.now);
         let message = self.tracked.get_mut(&id).expect("a released message was in flight");
-        if message.spec.is_expired(self.now) {
+        if message.spec.is_expired(expiry_time) {
             self.enter(id, State::DeadLettering(Reason::Expired));
         } else {
             message.spec.due = self.now.saturating_add(wait);

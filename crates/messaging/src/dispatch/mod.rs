@@ -191,6 +191,7 @@ pub struct Dispatcher {
     timers: BTreeSet<(Millis, u64)>,
     /// The expiry time and id of each message that has a TTL.
     expiries: BTreeSet<(Millis, u64)>,
+    is_expiry_suspended: bool,
     groups: group::Groups,
     doomed: BTreeMap<u64, Reason>,
     /// The dead letters that the leader has not started to move.
@@ -301,7 +302,28 @@ impl Dispatcher {
         let now = self.now;
         let mut ownership = std::mem::take(&mut self.ownership);
         ownership.end_all();
-        *self = Self { ownership, now, ..Self::default() };
+        let is_expiry_suspended = self.is_expiry_suspended;
+        *self = Self { is_expiry_suspended, ownership, now, ..Self::default() };
+    }
+
+    pub(crate) const fn is_expiry_suspended(&self) -> bool {
+        self.is_expiry_suspended
+    }
+
+    /// Stops or continues the expiry of messages.
+    pub(crate) fn set_expiry_suspended(&mut self, is_suspended: bool) {
+        self.is_expiry_suspended = is_suspended;
+        // A message that expired during its lease has no timer, and may have been requeued since.
+        for (id, message) in &self.tracked {
+            if message.spec.expires > 0 {
+                self.expiries.insert((message.spec.expires, *id));
+            }
+        }
+    }
+
+    /// Returns the time with which expiry times are compared at `now`. No message has expired at 0.
+    const fn expiry_time(&self, now: Millis) -> Millis {
+        if self.is_expiry_suspended { 0 } else { now }
     }
 
     /// Advances the clock: delayed messages become ready, leases time out, and messages expire. A
@@ -328,7 +350,7 @@ impl Dispatcher {
             }
         }
         while let Some(&(at, id)) = self.expiries.first()
-            && at <= self.now
+            && at <= self.expiry_time(self.now)
         {
             self.expiries.pop_first();
             // A leased message can still be acked. `put_back` checks the expiry again.
@@ -345,7 +367,7 @@ impl Dispatcher {
     #[must_use]
     pub fn next_due(&self) -> Option<Millis> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        let expiry = self.expiries.first().map(|(at, _)| *at);
+        let expiry = self.expiries.first().map(|(at, _)| *at).filter(|_| !self.is_expiry_suspended);
         timer.into_iter().chain(expiry).min()
     }
 

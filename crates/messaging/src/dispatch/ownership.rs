@@ -75,7 +75,7 @@ impl Dispatcher {
     /// Returns true if the next ready message expires as soon as the clock advances to `now`.
     pub(crate) fn is_next_expiring(&self, now: Millis) -> bool {
         let next = self.ready.first().and_then(|id| self.tracked.get(&id));
-        next.is_some_and(|message| message.spec.is_expired(now))
+        next.is_some_and(|message| message.spec.is_expired(self.expiry_time(now)))
     }
 
     /// Takes the owned messages whose lease has ended.

@@ -187,7 +187,7 @@ impl Partition {
         }
     }
 
-    /// Applies a stored batch, a relocation, an extension command or a skip.
+    /// Applies a stored batch, a relocation, an extension command, a suspension or a skip.
     ///
     /// These cannot be variants of [`PartitionCommand`], which is a released enum. Their entries
     /// have a tag in place of the variant index, so at most one decoder accepts an entry.
@@ -210,7 +210,7 @@ impl Partition {
         if let Some(entry) = ExtensionCommand::decode(payload) {
             return self.apply_extension(index, entry);
         }
-        self.skip_ids(payload)
+        self.apply_suspension(payload).unwrap_or_else(|| self.skip_ids(payload))
     }
 
     /// Moves a subscription to `position`, and counts the unsettled messages that it skips.
@@ -472,7 +472,7 @@ impl Partition {
     pub(super) fn trim(&mut self) {
         if self.keyed.is_some() {
             self.trim_keyed();
-        } else {
+        } else if !self.is_retention_suspended {
             self.trim_spans();
         }
     }
@@ -482,7 +482,12 @@ impl Partition {
         let counts_drops = self.is_upgraded();
         let State { retention, now, spans, subscriptions, .. } = &mut self.state;
         let Some(keyed) = &mut self.keyed else { return };
-        let removed = keyed.take_due(*now, *retention);
+        let removed = if self.is_retention_suspended {
+            // Only the limit on superseded messages applies, which bounds the memory.
+            keyed.take_due(0, Retention::default())
+        } else {
+            keyed.take_due(*now, *retention)
+        };
         if let Some(log) = &mut self.log
             && let Some((last, _)) =
                 removed.iter().rfind(|(_, reason)| *reason == Removal::Retention)

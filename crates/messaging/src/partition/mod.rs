@@ -24,6 +24,7 @@ mod segments;
 mod sequence;
 mod skip;
 mod snapshot;
+mod suspension;
 mod time_index;
 mod transactions;
 mod visible;
@@ -42,6 +43,7 @@ use crate::mutants::{self, Mutant};
 use crate::request_results::RequestResults;
 use crate::sparse::trailer;
 use crate::subscription::{Delivered, Position, Settle, Subscription};
+use crate::suspension::{mark_snapshot, split_mark};
 
 pub use crate::offset_index::keyed::{Key, Keyed, KeyedRecord, RetainedRecord};
 use crate::offset_index::offsets::Offsets;
@@ -198,6 +200,8 @@ pub struct Partition {
     /// Present once the partition has applied an entry of version 11. It selects that snapshot version.
     log: Option<Box<LogState>>,
     stable_history: StableHistory,
+    /// Replicated. A mark before the snapshot stores it.
+    is_retention_suspended: bool,
     requests: RequestResults,
     /// The leader epoch, while this node leads.
     epoch: Option<Epoch>,
@@ -232,6 +236,7 @@ impl Partition {
             extension: None,
             log: None,
             stable_history: StableHistory::default(),
+            is_retention_suspended: false,
             requests: RequestResults::default(),
             epoch: None,
             sole_changed_subscription: None,
@@ -337,6 +342,9 @@ impl Partition {
     /// Returns the time at which an idle partition needs a [`PartitionCommand::Trim`].
     #[must_use]
     pub fn next_trim(&self) -> Option<Millis> {
+        if self.is_retention_suspended {
+            return None;
+        }
         let retention = self.state.retention;
         if let Some(keyed) = &self.keyed {
             return keyed.next_due(retention);
@@ -411,16 +419,18 @@ impl Partition {
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let snapshot = self.snapshot_with(self.state.clone());
         let requests = self.requests.clone();
+        let is_suspended = self.is_retention_suspended;
         move || {
             let encoded = postcard::to_stdvec(&snapshot);
             let mut bytes = encoded.expect("encoding state into a Vec cannot fail");
             bytes.extend(snapshot.trailer());
-            requests.prepend_to(bytes)
+            mark_snapshot(requests.prepend_to(bytes), is_suspended)
         }
     }
 
     /// Replaces the state with a snapshot and discards the unreplicated state.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
+        let (is_suspended, snapshot) = split_mark(snapshot);
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let (snapshot, dead_bytes) = trailer::split(snapshot)?;
         let PartitionSnapshot { state, keyed, has_skipped, extension, log } =
@@ -429,6 +439,7 @@ impl Partition {
         self.extension = extension;
         self.log = log;
         self.requests = requests;
+        self.is_retention_suspended = is_suspended;
         self.state.spans.find_gaps();
         self.update_stable_end();
         self.reset_stable_history();

@@ -31,6 +31,7 @@ use crate::mutants::{self, Mutant};
 use crate::skip::Skip;
 use crate::sparse::{DeadBytes, Relocate};
 use crate::subscription::SettleReply;
+use crate::suspension::decode_retention;
 
 /// The result for one message of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,8 +154,8 @@ impl Queue {
         }
     }
 
-    /// Applies a relocation, a control or outbox command, an upgrade or a skip. Their entries have a tag
-    /// in place of the variant index of a [`QueueCommand`].
+    /// Applies a relocation, a control or outbox command, an upgrade, a suspension or a skip. Their entries
+    /// have a tag in place of the variant index of a [`QueueCommand`].
     #[cold]
     fn apply_tagged_command(&mut self, index: Index, payload: &[u8]) -> QueueReply {
         if let Some(relocation) = Relocate::decode(payload) {
@@ -172,6 +173,10 @@ impl Queue {
         {
             state.now = state.now.max(stamp);
             state.masked_expiries.get_or_insert_default();
+            return QueueReply::Done;
+        }
+        if let Some(is_suspended) = decode_retention(payload, &mut state.now) {
+            self.dispatcher.set_expiry_suspended(is_suspended);
             return QueueReply::Done;
         }
         let Some(skip) = Skip::decode(payload, &mut state.now) else {

@@ -51,7 +51,7 @@ impl Queue {
         let is_armed = options.auto_delete && (is_marked || usage.has_had_consumer);
         let last_used_ms = usage.last_used_ms.max(self.lifetime.declared_ms).max(since_ms);
         let unused_at = match options.expires_after_ms {
-            _ if usage.count > 0 => None,
+            _ if usage.count > 0 || self.is_retention_suspended() => None,
             _ if is_armed => Some(0),
             expires_after_ms => expires_after_ms.map(|after| last_used_ms.saturating_add(after)),
         };

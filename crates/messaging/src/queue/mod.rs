@@ -50,6 +50,7 @@ use crate::mutants::{self, Mutant};
 use crate::request_results::RequestResults;
 use crate::snapshot;
 use crate::sparse::{DeadBytes, MessageLocations as _, trailer};
+use crate::suspension::{mark_snapshot, split_mark};
 use batch_sequence::LatestBatches;
 use handover::Handover;
 use table::Table;
@@ -498,6 +499,7 @@ impl Queue {
         let requests = self.requests.clone();
         let batches = self.batches.clone();
         let handover = self.handover.clone();
+        let is_suspended = self.is_retention_suspended();
         move || {
             let digests = state.results.digests();
             let mut bytes = state.sections();
@@ -513,12 +515,13 @@ impl Queue {
                 Some(handover) => trailer::encode(&(&state.dead_bytes, handover)),
                 None => state.trailer(),
             });
-            batches.prepend_to(requests.prepend_to(bytes))
+            mark_snapshot(batches.prepend_to(requests.prepend_to(bytes)), is_suspended)
         }
     }
 
     /// Replaces the state with a snapshot and discards the unreplicated state.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
+        let (is_suspended, snapshot) = split_mark(snapshot);
         let (batches, snapshot) = LatestBatches::split_from(snapshot)?;
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let handover = Handover::in_snapshot(snapshot);
@@ -548,6 +551,7 @@ impl Queue {
         self.live = Bits::default();
         self.new_replies.clear();
         self.dispatcher.clear();
+        self.dispatcher.set_expiry_suspended(is_suspended);
         for (id, slot) in self.state.table.iter() {
             self.live.insert(slot.index.0);
             match slot.progress() {

@@ -54,6 +54,15 @@ impl Queue {
         self.state.masked_expiries.is_some()
     }
 
+    /// Returns true if retention and expiry are suspended.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_retention_suspended(&self) -> bool {
+        self.dispatcher.is_expiry_suspended()
+    }
+
     /// Recomputes the expiry of every message after the queue's TTL changed from `previous_ttl_ms`.
     pub(super) fn apply_ttl_to_backlog(&mut self, previous_ttl_ms: Option<u64>) {
         let Self { state, dispatcher, .. } = self;

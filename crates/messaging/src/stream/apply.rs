@@ -11,12 +11,13 @@ use super::producers::{Producers, SequenceCheck};
 use super::{
     Closed, MAX_PIECE_APPENDS, MAX_PIECE_BYTES, MAX_PIECES, MAX_PRODUCERS, MAX_STREAMS, Overdue,
     Piece, Position, Stream, StreamCommand, StreamConfig, StreamId, StreamPath, Streams, expiry,
-    is_expired, media_type,
+    media_type,
 };
 use crate::dedup;
 use crate::frame::{self, Decoded, RequestEntry};
 use crate::ids::RequestId;
 use crate::partition::Producer;
+use crate::suspension::decode_retention;
 
 /// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,6 +186,10 @@ impl Streams {
 
     fn apply_command(&mut self, index: Index, payload: &Bytes) -> StreamReply {
         let Ok(Decoded { stamp, command, records }) = frame::decode(payload) else {
+            if let Some(is_suspended) = decode_retention(payload, &mut self.state.now) {
+                self.is_retention_suspended = is_suspended;
+                return Ok(StreamDone::Expired(0));
+            }
             return self.skip_ids(payload);
         };
         let bytes = (payload.len() - records) as u64;
@@ -293,7 +298,12 @@ impl Streams {
     /// Removes a stream whose fixed expiry time has passed, without waiting for the leader's
     /// command.
     fn remove_if_expired(&mut self, path: &StreamPath) {
-        if self.state.streams.get(path).is_some_and(|stream| is_expired(stream, self.state.now)) {
+        if self
+            .state
+            .streams
+            .get(path)
+            .is_some_and(|stream| self.is_expired(stream, self.state.now))
+        {
             self.remove(path);
         }
     }

@@ -38,6 +38,7 @@ use crate::partition::Producer;
 use crate::ranges::Ranges;
 use crate::request_results::RequestResults;
 use crate::snapshot;
+use crate::suspension::{mark_snapshot, split_mark};
 use expiry::ExpiryTimers;
 use producers::Producers;
 
@@ -245,6 +246,8 @@ pub struct Streams {
     /// The streams with content that were removed since the last skip.
     deleted: DeletedNames,
     requests: RequestResults,
+    /// Replicated. A mark before the snapshot stores it.
+    is_retention_suspended: bool,
     /// The log entries that hold content. Derived from the state.
     live: Ranges,
     timers: ExpiryTimers,
@@ -256,7 +259,25 @@ impl Streams {
     /// Returns the stream at `path`, unless its fixed expiry time has passed.
     #[must_use]
     pub fn get(&self, path: &StreamPath, now: Millis) -> Option<&Arc<Stream>> {
-        self.state.streams.get(path).filter(|stream| !is_expired(stream, now.max(self.state.now)))
+        self.state
+            .streams
+            .get(path)
+            .filter(|stream| !self.is_expired(stream, now.max(self.state.now)))
+    }
+
+    /// Returns true if retention and expiry are suspended.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_retention_suspended(&self) -> bool {
+        self.is_retention_suspended
+    }
+
+    /// Returns true if the stream's fixed expiry time has passed. Only the leader detects idle expiry.
+    fn is_expired(&self, stream: &Stream, now: Millis) -> bool {
+        !self.is_retention_suspended
+            && matches!(stream.config.lifetime, Lifetime::Until(end) if end <= now)
     }
 
     /// Iterates over the streams whose paths start with `prefix`, including expired ones that are
@@ -307,6 +328,9 @@ impl Streams {
 
     /// Returns up to `max` streams that have expired at `now`, and the next expiry time.
     pub fn overdue(&mut self, now: Millis, max: usize) -> (Vec<Overdue>, Option<Millis>) {
+        if self.is_retention_suspended {
+            return (Vec::new(), None);
+        }
         if self.timers.take_restart() {
             for (path, stream) in &self.state.streams {
                 self.timers.set(path, expiry::at(stream.config.lifetime, now));
@@ -333,11 +357,13 @@ impl Streams {
         let first_append = self.first_append;
         let deleted = self.deleted.clone();
         let requests = self.requests.clone();
+        let is_suspended = self.is_retention_suspended;
         move || {
-            requests.prepend_to(match first_append {
+            let bytes = requests.prepend_to(match first_append {
                 0 => snapshot::encode(snapshot::VERSION, &(state, deleted)),
                 _ => snapshot::encode(snapshot::WITH_GAPS, &(state, first_append, deleted)),
-            })
+            });
+            mark_snapshot(bytes, is_suspended)
         }
     }
 
@@ -354,6 +380,7 @@ impl Streams {
 
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
+        let (is_suspended, snapshot) = split_mark(snapshot);
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let (state, first_append, deleted) =
             match snapshot::decode_version(snapshot::WITH_GAPS, snapshot)? {
@@ -367,6 +394,7 @@ impl Streams {
         self.first_append = first_append;
         self.deleted = deleted;
         self.requests = requests;
+        self.is_retention_suspended = is_suspended;
         self.live = Ranges::default();
         self.timers = ExpiryTimers::default();
         for (path, stream) in &self.state.streams {
@@ -378,11 +406,6 @@ impl Streams {
         self.timers.restart();
         Ok(())
     }
-}
-
-/// Returns true if the stream's fixed expiry time has passed. Only the leader detects idle expiry.
-fn is_expired(stream: &Stream, now: Millis) -> bool {
-    matches!(stream.config.lifetime, Lifetime::Until(end) if end <= now)
 }
 
 #[allow(deprecated, reason = "keeps the old paths")]

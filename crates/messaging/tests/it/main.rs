@@ -32,5 +32,6 @@ mod simulation;
 mod stored_batches;
 mod stream_model;
 mod subscription_drops;
+mod suspension;
 mod transaction_model;
 mod transaction_salvage;

@@ -35,6 +35,7 @@ impl Catalog {
                 .apply_storage_limit(payload)
                 .or_else(|| self.apply_copy_limit(payload))
                 .or_else(|| self.apply_history(payload))
+                .or_else(|| self.apply_suspension(payload))
                 .or_else(|| self.apply_routing(payload))
                 .or_else(|| self.apply_capture(payload))
                 .or_else(|| self.apply_queue_change(payload))
