@@ -88,6 +88,9 @@ pub use data_dir::{ClusterIdSource, DataDir, DataDirGuard, DirectoryError, Owner
 pub use error::{
     ControlError, Failure, OpenError, ProposeError, QueryError, RemoveError, StartError,
 };
+/// This item is internal to Quartet.
+#[doc(hidden)]
+pub use from_backup::{CompleteShares, ImportedGroup, ShareCompletion};
 pub use from_backup::{
     ImportError, Importer, PrepareSnapshot, StagedRestore, assign_timed_id, read_restored,
     restore_standalone, stage_restore, time_of_id,

@@ -15,6 +15,8 @@ use crate::snapshots::SnapshotFile;
 
 /// Poll interval while waiting for WAL capacity.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Bytes of log per read.
+const READ_BYTES: usize = 1 << 20;
 
 /// Writes groups into an empty data directory, one at a time and with bounded memory.
 ///
@@ -158,7 +160,42 @@ impl Importer {
     ///
     /// Fails if the WAL cannot be written.
     pub async fn finish(self) -> Result<(), ImportError> {
+        self.sync().await
+    }
+
+    /// Waits until everything is durable and can be read back.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub async fn sync(&self) -> Result<(), ImportError> {
         self.wal.wait_durable(self.submitted).await.map_err(ImportError::Write)
+    }
+
+    /// Reads back the encoded state machine of a group.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn read_state(&self, group: GroupId) -> io::Result<Bytes> {
+        let snapshot = self.snapshots.load(group).map_err(io::Error::other)?;
+        let state = snapshot.and_then(|snapshot| SnapshotFile::without_header(snapshot.bytes));
+        state.ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    /// Passes the commands after that state to `apply`. Call [`sync`](Self::sync) first.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn read_commands(&self, group: GroupId, apply: &mut dyn FnMut(&Entry)) -> io::Result<()> {
+        let log = self.wal.group(group).ok_or(io::ErrorKind::NotFound)?;
+        let mut next = log.first;
+        while next <= log.last {
+            let entries = self.wal.read(group, next, READ_BYTES).map_err(io::Error::other)?;
+            next = entries.last().ok_or(io::ErrorKind::UnexpectedEof)?.index.next();
+            for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
+                apply(entry);
+            }
+        }
+        Ok(())
     }
 
     fn entries(&self, payloads: Vec<(Index, Bytes)>) -> Vec<Entry> {
@@ -170,14 +207,17 @@ impl Importer {
     }
 
     async fn submit(&mut self, writes: Vec<Write>) -> Result<(), ImportError> {
-        loop {
-            match self.wal.submit(writes.clone()) {
-                Err(SubmitError::QueueFull) => tokio::time::sleep(POLL_INTERVAL).await,
-                submitted => {
-                    self.submitted = submitted?;
-                    return Ok(());
-                }
-            }
+        self.submitted = submit(&self.wal, writes).await?;
+        Ok(())
+    }
+}
+
+/// Submits `writes` once the WAL has capacity for them.
+pub(crate) async fn submit(wal: &Wal, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
+    loop {
+        match wal.submit(writes.clone()) {
+            Err(SubmitError::QueueFull) => tokio::time::sleep(POLL_INTERVAL).await,
+            submitted => return submitted,
         }
     }
 }

@@ -6,6 +6,7 @@
 //! each initializes the group with the same snapshot and membership.
 
 mod import;
+mod share;
 mod timed_id;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,8 @@ use crate::snapshots::SnapshotFile;
 use crate::identity::{self, Identity};
 use crate::membership::MemberInfo;
 pub use import::Importer;
+pub(crate) use import::submit;
+pub use share::{CompleteShares, ImportedGroup, ShareCompletion};
 pub use timed_id::{assign_timed_id, time_of_id};
 
 /// The position of an initial snapshot: the first entry of the first term.

@@ -54,7 +54,8 @@ pub enum BootstrapError {
     /// Another initial member was restored from different data.
     #[error(
         "member {name} and this node have different initial data; restore all initial members from \
-         the same backup, with the same member list and options"
+         the same backup, with the same member list and options; for an archive, give each the same \
+         absolute --until"
     )]
     OtherSeed {
         /// The other member's name.

@@ -24,7 +24,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::config::cluster::{Cluster, InitialState, other_urls};
 use crate::error::StartError;
-use crate::from_backup::{ImportError, PrepareSnapshot, StagedRestore};
+use crate::from_backup::{CompleteShares, ImportError, PrepareSnapshot, StagedRestore};
 use crate::groups::{BootstrapError, Group, Groups, InitialMembership, Removed};
 use crate::membership::MemberInfo;
 use crate::startup::join::{JoinConfig, JoinError, join};
@@ -84,6 +84,7 @@ pub struct Startup {
     is_peer_url_derived: bool,
     staged: Option<StagedRestore>,
     prepare_snapshot: PrepareSnapshot,
+    complete_shares: Option<CompleteShares>,
     trust: Arc<TlsConfig>,
 }
 
@@ -124,6 +125,7 @@ impl Startup {
             is_peer_url_derived: false,
             staged,
             prepare_snapshot,
+            complete_shares: None,
             trust: Arc::default(),
         })
     }
@@ -155,6 +157,15 @@ impl Startup {
     #[must_use]
     pub fn preparing_snapshot(self, prepare_snapshot: PrepareSnapshot) -> Self {
         Self { prepare_snapshot, ..self }
+    }
+
+    /// Sets the function that completes a staged restore with imported groups.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn completing_shares(self, complete: CompleteShares) -> Self {
+        Self { complete_shares: Some(complete), ..self }
     }
 
     /// The cluster settings. The initial members of a restore count as configured ones.
@@ -285,6 +296,9 @@ impl Startup {
             true => Membership::default(),
             false => self.bootstrap(groups, &staged.founders, on_wait).await?,
         };
+        if let Some(complete) = self.complete_shares {
+            groups.complete_share(self.group, members.clone(), complete).await?;
+        }
         groups.apply_staged_restore_with(self.group, members, self.prepare_snapshot).await?;
         Ok(InitialMembership::Member)
     }
