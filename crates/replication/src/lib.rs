@@ -48,6 +48,7 @@
 //! | `primary`, `replica`, `effect` | The two roles, and the I/O that they request |
 //! | [`ack`], `leadership_check` | Acknowledgement levels; ReadIndex-style leadership confirmation |
 //! | [`promotion`], `catch_up` | Primary election; catching up after data loss |
+//! | `members` | The member list in the log |
 //! | [`handshake`], [`wire`] | Finding the last common entry; the wire protocol |
 //! | [`history`], `ids`, `counters` | The hash chain; epochs and positions; I/O tokens |
 //! | [`command`], `record` | Entry payloads; stored values |
@@ -123,6 +124,8 @@ mod primary;
 mod replica;
 
 pub mod discarded;
+#[doc(hidden)]
+pub mod members;
 pub mod promotion;
 
 pub mod slots;

@@ -1,9 +1,12 @@
 //! The primary role: appends writes, tracks the replicas' progress and advances the commit index.
 
+mod learners;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use self::learners::Learner;
 use crate::ack::{AckWaiters, Confirmed, Reached, count};
 use crate::command::Command;
 use crate::counters::{Counters, Tokens};
@@ -81,7 +84,9 @@ pub struct Primary {
     durable: Index,
     commit: Index,
     epochs: Epochs,
+    /// The other voters.
     replicas: BTreeMap<MemberId, Progress>,
+    learners: BTreeMap<MemberId, Learner>,
     sessions: u64,
     waiting: AckWaiters,
     rounds: Rounds,
@@ -136,6 +141,7 @@ impl Primary {
             commit,
             epochs,
             replicas: replicas.into_iter().map(|id| (id, Progress::default())).collect(),
+            learners: BTreeMap::new(),
             sessions,
             waiting: AckWaiters::default(),
             rounds: Rounds::default(),
@@ -272,7 +278,11 @@ impl Primary {
     pub fn connected(&mut self, member: MemberId) -> u64 {
         self.sessions += 1;
         let progress = Progress { session: self.sessions, connected: true, ..Progress::default() };
-        self.replicas.insert(member, progress);
+        if let Some(learner) = self.learners.get_mut(&member) {
+            *learner = Learner::new(progress);
+        } else {
+            self.replicas.insert(member, progress);
+        }
         self.sessions
     }
 
@@ -305,7 +315,8 @@ impl Primary {
     }
 
     fn session_progress(&mut self, member: MemberId, session: u64) -> Option<&mut Progress> {
-        self.replicas.get_mut(&member).filter(|progress| progress.session == session)
+        let learner = self.learners.get_mut(&member).map(|learner| &mut learner.progress);
+        self.replicas.get_mut(&member).or(learner).filter(|progress| progress.session == session)
     }
 
     /// Records an epoch seen on another member. A newer epoch fences this primary.
@@ -470,7 +481,7 @@ impl Primary {
         &self.epochs
     }
 
-    /// Iterates over the progress of every configured replica.
+    /// Iterates over the progress of every replica that counts toward quorums.
     pub fn replicas(&self) -> impl Iterator<Item = (MemberId, &Progress)> {
         self.replicas.iter().map(|(member, progress)| (*member, progress))
     }

@@ -6,7 +6,7 @@ use replication::promotion::{Candidacy, PromiseReply, Verdict, recover_epoch};
 use replication::{Epoch, MemberId};
 
 use crate::cluster::{Bug, Cluster};
-use crate::node::Core;
+use crate::node::{Core, Node};
 
 /// The fault that isolates a running node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,7 +92,13 @@ impl Cluster {
             self.deliver_election_message();
         }
         if !self.has_primary() && round.is_multiple_of(8) {
-            self.campaign(round / 8 % self.nodes.len());
+            let candidate = round / 8 % self.nodes.len();
+            if self.members.are_changing {
+                // A removed node may have campaigned often, and is not asked for a promise.
+                let highest = self.nodes.iter().map(Node::epoch_seen).max().unwrap_or_default();
+                self.elections.rejected_by.insert(candidate, highest);
+            }
+            self.campaign(candidate);
         }
     }
 
@@ -109,7 +115,7 @@ impl Cluster {
     /// Partitions the primary, crashes all other nodes, and starts an election. Their
     /// acknowledgements must have been durable. Random faults almost never combine a lossy crash
     /// with a failover that depends on it.
-    fn crash_replicas_and_fail_over(&mut self, candidate: usize) {
+    pub(crate) fn crash_replicas_and_fail_over(&mut self, candidate: usize) {
         let primary = self.primary;
         for node in (0..self.nodes.len()).filter(|node| *node != primary) {
             self.crash(node);
@@ -125,7 +131,12 @@ impl Cluster {
     /// Replaces a node's disk, as long as a majority of the disks stays complete.
     fn lose_disk(&mut self, node: usize) {
         let filling = self.nodes.iter().filter(|node| node.is_filling).count();
-        if self.nodes.len() <= 2 * (filling + 1) {
+        let is_tolerated = if self.members.are_changing {
+            !self.members.has_been_voter(node)
+        } else {
+            self.nodes.len() > 2 * (filling + 1)
+        };
+        if !is_tolerated {
             return;
         }
         self.crash(node);
@@ -151,7 +162,7 @@ impl Cluster {
     }
 
     /// Runs client traffic without injecting new faults.
-    fn serve(&mut self, rounds: usize) {
+    pub(crate) fn serve(&mut self, rounds: usize) {
         for round in 0..rounds {
             for _ in 0..self.elections.messages.len() {
                 self.deliver_election_message();
@@ -168,17 +179,26 @@ impl Cluster {
         if !self.nodes[node].needs_epoch_recovery {
             return true;
         }
-        let responds = |other: &usize| {
-            *other != node && self.reach(node, *other) && self.nodes[*other].core.is_some()
-        };
-        let others = (0..self.nodes.len()).filter(responds);
-        let epochs: Vec<_> = others.map(|other| self.nodes[other].epoch_seen()).collect();
-        let Some(epoch) = recover_epoch(self.nodes.len() - 1, &epochs) else { return false };
+        let epoch = self.epoch_for_learner(node).or_else(|| self.poll_epochs(node));
+        let Some(epoch) = epoch else { return false };
         let Some(Core::Replica(replica)) = &mut self.nodes[node].core else { return false };
         let _ = replica.promise(epoch);
         self.nodes[node].needs_epoch_recovery = false;
         self.settle(node);
         true
+    }
+
+    /// Returns the highest epoch of the other members, if all respond and none knows a newer list.
+    fn poll_epochs(&mut self, node: usize) -> Option<Epoch> {
+        let contacts = self.contacts(node);
+        let mut epochs = Vec::new();
+        for &other in &contacts {
+            let responds = self.reach(node, other) && self.nodes[other].core.is_some();
+            if responds && !self.learn_list(node, other) {
+                epochs.push(self.nodes[other].epoch_seen());
+            }
+        }
+        recover_epoch(contacts.len(), &epochs)
     }
 
     /// Crashes and restarts all nodes.
@@ -210,11 +230,11 @@ impl Cluster {
         self.settle(node);
     }
 
-    fn campaign(&mut self, node: usize) {
+    pub(crate) fn campaign(&mut self, node: usize) {
         if self.nodes[node].core.is_none() || self.nodes[node].isolation == Isolation::Paused {
             return;
         }
-        if !self.ensure_epoch_recovered(node) {
+        if !self.ensure_epoch_recovered(node) || !self.is_voter(node) {
             return;
         }
         let rejected_by = self.elections.rejected_by.get(&node).copied().unwrap_or_default();
@@ -253,14 +273,18 @@ impl Cluster {
         if candidate != node {
             return self.post(node, candidate, epoch, Payload::Promised(reply));
         }
+        if !self.is_voter(node) {
+            return;
+        }
+        let voters = self.other_voters(node);
         let others = match self.bug {
             Some(Bug::BlindPromotion) => 0,
-            _ => self.nodes.len() - 1,
+            _ => voters.len(),
         };
         let candidacy = Candidacy::new(epoch, reply, others);
         self.elections.candidates.insert(node, (epoch, Some(candidacy)));
-        for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            self.post(node, other, epoch, Payload::Request);
+        for other in voters {
+            self.post(node, other.0 as usize, epoch, Payload::Request);
         }
         self.count(node);
     }
@@ -318,11 +342,11 @@ impl Cluster {
         };
         self.elections.candidates.remove(&node);
         let Some(grant) = grant else { return };
-        let replicas = (0..self.nodes.len()).filter(|other| *other != node);
-        let replicas: Vec<_> = replicas.map(|id| MemberId(id as u32)).collect();
+        let replicas = self.other_voters(node);
         let nonce = u128::from(self.rng.next_u64());
         if self.nodes[node].promote(&grant, replicas, nonce) {
             self.disconnect_all(node);
+            self.apply_list(node);
             self.elections.won += 1;
             if self.highest < grant.epoch() {
                 self.highest = grant.epoch();

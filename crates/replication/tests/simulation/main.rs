@@ -1,6 +1,6 @@
 //! Seeded simulation of a primary and its replicas under lost connections, crashes, slow and lost
 //! disks, clock offset and drift, and compaction. Failovers are either manual, or elections under
-//! partitions and pauses.
+//! partitions, pauses and changes of the members.
 //!
 //! The seed determines a run. `QUARTET_SIM_SEED=17 cargo test -p replication --test simulation`
 //! replays one.
@@ -9,6 +9,7 @@ mod clocks;
 mod cluster;
 mod elections;
 mod invariants;
+mod members;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod node;
@@ -30,15 +31,18 @@ struct RunStats {
 
 /// Runs one seed, and returns the first violation as an error.
 fn run(nodes: usize, failover: Failover, seed: u64, bug: Option<Bug>) -> Result<RunStats, String> {
-    let mut cluster = Cluster::new(nodes, failover, seed, bug);
+    run_cluster(&mut Cluster::new(nodes, failover, seed, bug))
+}
+
+fn run_cluster(cluster: &mut Cluster) -> Result<RunStats, String> {
     let mut invariants = Invariants::default();
     for step in 0..STEPS {
         cluster.step();
-        invariants.check(&cluster).map_err(|violation| format!("step {step}: {violation}"))?;
+        invariants.check(cluster).map_err(|violation| format!("step {step}: {violation}"))?;
     }
     cluster.heal();
-    invariants.check(&cluster)?;
-    invariants.check_healed(&cluster)?;
+    invariants.check(cluster)?;
+    invariants.check_healed(cluster)?;
     Ok(RunStats { won: cluster.elections.won, strong_reads: cluster.strong_reads })
 }
 
@@ -65,6 +69,19 @@ fn elected_primary_has_all_quorum_acknowledged_writes() {
         }
     }
     assert!(won > 0 && strong_reads > 0, "the runs must include elections and strong reads");
+}
+
+#[test]
+fn member_changes_during_failovers_lose_no_quorum_write() {
+    const NODES: usize = 5;
+    for seed in sim::costly_seeds(60) {
+        for voters in [1, 3] {
+            let mut cluster = Cluster::with_voters(NODES, voters, Failover::Members, seed, None);
+            run_cluster(&mut cluster)
+                .unwrap_or_else(|violation| panic!("seed {seed}, {voters} voters, {violation}"));
+            assert_eq!(cluster.add_all_nodes(), NODES, "seed {seed}, {voters} voters");
+        }
+    }
 }
 
 /// Proves that the invariant checks can fail.

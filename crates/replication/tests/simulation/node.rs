@@ -6,6 +6,7 @@ use bytes::Bytes;
 use replication::command::{Command, Record};
 use replication::digest::{Digest, Sum};
 use replication::discarded;
+use replication::members::{self, MemberList, MemberLog};
 use replication::promotion::QuorumGrant;
 use replication::{
     Effect, Entry, Epoch, Epochs, Fault, Hash, Head, Index, IoToken, MemberId, Position, Primary,
@@ -69,6 +70,10 @@ impl Engine {
         self.applied = entry.head();
     }
 
+    fn member_list(&self) -> Option<MemberList> {
+        MemberList::decode(&self.records.get(members::KEY)?.value)
+    }
+
     pub(crate) fn root(&self) -> Sum {
         self.digest.root()
     }
@@ -112,6 +117,7 @@ pub(crate) struct Node {
     pub(crate) is_slow: bool,
     /// Entries dropped in a failover. They are saved durably first.
     pub(crate) discarded: BTreeSet<Position>,
+    pub(crate) lists: MemberLog,
 }
 
 impl Node {
@@ -133,6 +139,7 @@ impl Node {
             isolation: Isolation::None,
             is_slow: false,
             discarded: BTreeSet::new(),
+            lists: MemberLog::default(),
         }
     }
 
@@ -151,6 +158,15 @@ impl Node {
             epochs,
             is_filling: self.is_filling,
         }
+    }
+
+    /// Reads the member lists from the disk, as a restart does.
+    pub(crate) fn load_lists(&mut self, configured: &MemberList) {
+        self.lists =
+            MemberLog::new(self.engine.member_list().unwrap_or_else(|| configured.clone()));
+        let applied = self.engine.applied.index();
+        let unapplied = self.log.partition_point(|entry| entry.position.index <= applied);
+        append_lists(&mut self.lists, &self.log[unapplied..]);
     }
 
     /// Returns the hash of the history's first entry.
@@ -236,8 +252,14 @@ impl Node {
     pub(crate) fn write(&mut self, token: IoToken, op: Op) {
         match &op {
             Op::KeepEpoch(epoch) => self.epoch = *epoch,
-            Op::Append(entries) => self.log.extend(entries.iter().cloned()),
-            Op::Truncate(last) => self.log.truncate((last.index().0 - self.base.0) as usize),
+            Op::Append(entries) => {
+                self.log.extend(entries.iter().cloned());
+                append_lists(&mut self.lists, entries);
+            }
+            Op::Truncate(last) => {
+                self.log.truncate((last.index().0 - self.base.0) as usize);
+                self.lists.truncate(last.index());
+            }
         }
         self.pending.push_back((token, op));
     }
@@ -301,6 +323,10 @@ impl Node {
         if let Some(Core::Replica(replica)) = &self.core {
             self.is_filling = replica.would_lack(at.index());
         }
+        self.lists.truncate(Index::ZERO);
+        if let Some(list) = engine.member_list() {
+            self.lists.learn(list);
+        }
         self.engine = engine;
         self.log.clear();
         self.disk.clear();
@@ -339,6 +365,16 @@ impl Node {
             Some(Core::Primary(primary)) => primary.persisted(token),
             Some(Core::Replica(replica)) => replica.persisted(token),
             None => (),
+        }
+    }
+}
+
+fn append_lists(lists: &mut MemberLog, entries: &[Entry]) {
+    for entry in entries {
+        let command =
+            Command::decode(entry.position, &entry.command).expect("the command is valid");
+        if let Some(list) = MemberList::logged_by(&command.mutations(entry.position)) {
+            lists.append(entry.position.index, list);
         }
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use replication::ack::Confirmed;
 use replication::handshake::Plan;
+use replication::members::{MemberList, MemberLog};
 use replication::promotion::{Candidacy, PromiseReply, Verdict};
 use replication::wire::FromPrimary;
 use replication::{
@@ -60,4 +61,74 @@ pub(crate) fn write_of_older_epoch_is_not_committed_by_counting() {
     };
     assert_eq!(confirms(1), (false, Index::ZERO));
     assert_eq!(confirms(2), (true, Index(2)));
+}
+
+/// Returns a primary whose first entry is durable.
+fn open_primary(replicas: u32) -> Primary {
+    let empty = Recovered {
+        epoch: Epoch(0),
+        head: Head::genesis("g"),
+        commit: Index::ZERO,
+        epochs: Epochs::default(),
+        is_filling: false,
+    };
+    let mut primary = Primary::start(replicas, empty, 0);
+    primary.take_effects();
+    primary.persisted(IoToken(u64::MAX));
+    primary
+}
+
+/// Connects a member that has the log up to `last`, and returns its session.
+fn connect(primary: &mut Primary, member: MemberId, last: Index) -> u64 {
+    let session = primary.connected(member);
+    assert!(primary.report(member, session, Confirmed { received: last, durable: last }, last));
+    session
+}
+
+#[test]
+fn learner_counts_toward_no_write_or_read_until_promoted() {
+    let [voter, learner] = [0, 1].map(MemberId);
+    let mut primary = open_primary(1);
+    primary.set_members(&[voter], &[learner]);
+    primary.wait(Ticket(1), Index(1), AckLevel::Semi);
+    primary.confirm_leadership(Ticket(2));
+    let session = connect(&mut primary, learner, Index(1));
+    primary.followed(learner, session, 1);
+    assert_eq!(primary.take_effects(), []);
+
+    primary.set_members(&[voter, learner], &[]);
+    let expected = [
+        Effect::Commit { through: Index(1) },
+        Effect::Acked { ticket: Ticket(1), acked_by: 2 },
+        Effect::Leads { ticket: Ticket(2) },
+    ];
+    assert_eq!(primary.take_effects(), expected);
+}
+
+#[test]
+fn learner_has_caught_up_only_if_connected_and_within_one_round() {
+    let learner = MemberId(0);
+    let mut primary = open_primary(0);
+    primary.set_members(&[], &[learner]);
+    let session = connect(&mut primary, learner, Index(1));
+    assert_eq!(primary.end_catch_up_round(), []);
+    let last = primary.append(Bytes::new()).unwrap().index;
+    assert_eq!(primary.end_catch_up_round(), [learner]);
+    assert_eq!(primary.end_catch_up_round(), []);
+    assert!(primary.report(learner, session, Confirmed { received: last, durable: last }, last));
+    primary.disconnected(learner, session);
+    assert_eq!(primary.end_catch_up_round(), []);
+}
+
+#[test]
+fn change_waits_for_commit_of_epoch_and_of_previous_change() {
+    let mut primary = open_primary(2);
+    let mut lists = MemberLog::default();
+    assert!(!lists.may_change(&primary));
+    connect(&mut primary, MemberId(0), Index(1));
+    assert!(lists.may_change(&primary));
+    lists.append(Index(2), MemberList { version: 1, members: Vec::new() });
+    assert!(!lists.may_change(&primary));
+    lists.commit(Index(2));
+    assert!(lists.may_change(&primary));
 }

@@ -108,6 +108,9 @@ impl Cluster {
         if is_connected || !self.reach(node, to) || !self.ensure_epoch_recovered(node) {
             return;
         }
+        if !self.lists_member(to, node) {
+            return;
+        }
         let open = |primary: &&mut Primary| primary.is_open();
         let Some(primary) = self.leading(to).filter(open) else { return };
         let epoch = primary.epoch();
@@ -176,6 +179,13 @@ impl Cluster {
         {
             primary.disconnected(MemberId(node as u32), connection.session);
         }
+    }
+
+    /// Closes the connections to `primary` from all nodes but `members`.
+    pub(crate) fn disconnect_others(&mut self, primary: usize, members: &[MemberId]) {
+        self.connections.retain(|node, connection| {
+            connection.to != primary || members.contains(&MemberId(*node as u32))
+        });
     }
 
     /// Closes all of a node's connections, as primary and as replica.

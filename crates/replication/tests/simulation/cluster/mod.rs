@@ -12,6 +12,7 @@ use sim::Rng;
 
 use crate::clocks::{Clock, Time};
 use crate::elections::{Elections, Isolation};
+use crate::members::Members;
 use crate::node::{Core, Engine, Node, Op};
 use crate::reads::Reader;
 
@@ -62,6 +63,7 @@ pub(crate) struct Cluster {
     pub(crate) bug: Option<Bug>,
     failover: Failover,
     pub(crate) elections: Elections,
+    pub(crate) members: Members,
     pub(crate) nodes: Vec<Node>,
     pub(crate) time: Time,
     /// One clock per node.
@@ -91,6 +93,17 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(count: usize, failover: Failover, seed: u64, bug: Option<Bug>) -> Self {
+        Self::with_voters(count, count, failover, seed, bug)
+    }
+
+    /// Configures the first `voters` nodes as members. If there are more nodes, the members change.
+    pub(crate) fn with_voters(
+        count: usize,
+        voters: usize,
+        failover: Failover,
+        seed: u64,
+        bug: Option<Bug>,
+    ) -> Self {
         let mut rng = Rng::new(seed);
         let clocks = (0..count).map(|_| Clock::new(&mut rng)).collect();
         let mut cluster = Self {
@@ -98,6 +111,7 @@ impl Cluster {
             bug,
             failover,
             elections: Elections::default(),
+            members: Members::new(count, voters),
             nodes: (0..count).map(|_| Node::new()).collect(),
             time: Time::new(),
             clocks,
@@ -145,6 +159,9 @@ impl Cluster {
     }
 
     fn random_action(&mut self) {
+        if self.members.are_changing && self.member_step() {
+            return;
+        }
         if self.failover == Failover::Members && self.election_step() {
             return;
         }
@@ -296,7 +313,9 @@ impl Cluster {
                 disk.keep_discarded(|position| last.index() < position.index);
                 disk.write(token, Op::Truncate(last));
             }
-            Effect::Commit { .. } => (),
+            Effect::Commit { through } => {
+                disk.lists.commit(through);
+            }
             Effect::Acked { ticket, .. } => match self.tickets.remove(&ticket) {
                 Some((head, AckLevel::Quorum | AckLevel::All)) => self.acked.push(head),
                 Some((head, AckLevel::Async | AckLevel::Semi)) => self.weakly_acked.push(head),
@@ -382,6 +401,7 @@ impl Cluster {
         if self.nodes[node].core.is_some() {
             return;
         }
+        self.nodes[node].load_lists(&self.members.configured);
         self.nodes[node].is_slow = self.rng.chance(1, 3);
         self.nodes[node].needs_epoch_recovery =
             self.failover == Failover::Members && self.nodes[node].is_filling;

@@ -27,14 +27,19 @@ pub(crate) fn check_survived(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// Every weakly acknowledged write is in the history or among a node's discarded writes.
+/// Every weakly acknowledged write is in the history, among a node's discarded writes, or in the log
+/// of a removed node.
 pub(crate) fn check_reported(cluster: &Cluster) -> Result<(), String> {
     let history = cluster.nodes[cluster.primary].recovered();
     for head in &cluster.weakly_acked {
         let carried_over = head.index() <= history.head.index()
             && history.epochs.at(head.index()) == Some(head.position.epoch);
         let saved = cluster.nodes.iter().any(|node| node.discarded.contains(&head.position));
-        if !carried_over && !saved {
+        let is_on_removed = |node: usize| {
+            !cluster.lists_member(cluster.primary, node)
+                && cluster.nodes[node].head_at(head.index()) == Some(*head)
+        };
+        if !carried_over && !saved && !(0..cluster.nodes.len()).any(is_on_removed) {
             return Err(format!(
                 "{} was acknowledged, then dropped without a record",
                 head.position
