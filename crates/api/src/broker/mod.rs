@@ -20,6 +20,7 @@ mod request_reply;
 mod settle;
 mod storage_limits;
 mod subscriptions;
+mod suspension;
 mod topic_settings;
 mod topics;
 mod transactions;
@@ -63,6 +64,7 @@ pub use subscriptions::{
     Condition, DeliveryPause, Retry, SeekRequest, Sought, SubscriptionList, SubscriptionSpec,
     SubscriptionStats, SubscriptionView,
 };
+pub use suspension::{RESUME, SUSPEND, SUSPENDABLE, SUSPENSION, SuspensionResponse};
 pub use topic_settings::{TopicListResponse, TopicPutRequest};
 pub use topics::{
     KeyHash, PartitionView, Retention, TopicList, TopicPurgeRequest, TopicPurgeResponse, TopicSpec,

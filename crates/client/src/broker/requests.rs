@@ -354,6 +354,21 @@ impl BrokerRequests {
         self.0.delete(wire::COPY_LIMIT, &[])
     }
 
+    /// Reads whether retention and webhooks are suspended.
+    pub fn suspension(&self) -> Request<wire::SuspensionResponse> {
+        self.0.get(wire::SUSPENSION, &[])
+    }
+
+    /// Suspends `retention`, `webhooks` or `all` on all brokers.
+    pub fn suspend(&self, activity: &str) -> Request<wire::SuspensionResponse> {
+        self.0.post(wire::SUSPEND, &[activity])
+    }
+
+    /// Resumes `retention`, `webhooks` or `all`. Data that has expired meanwhile is deleted.
+    pub fn resume(&self, activity: &str) -> Request<wire::SuspensionResponse> {
+        self.0.post(wire::RESUME, &[activity])
+    }
+
     /// Adds a broker.
     pub fn add_member(&self, request: &BrokerAddRequest) -> Request<BrokerAdded> {
         self.0.post(wire::MEMBERS, &[]).json(request)

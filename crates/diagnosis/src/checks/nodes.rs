@@ -147,6 +147,9 @@ fn remedy(check: &str) -> &'static str {
              work in a queue group, raise live.max_pending_bytes, or let it read a topic. \
              This warning ends 5 minutes after the last disconnect."
         }
+        "suspension" => {
+            "Copy the expired data that you need, and then run `quartet broker resume`."
+        }
         "quorum" => {
             "Check that a majority of the members runs and can reach this node in both directions."
         }

@@ -44,6 +44,7 @@ pub enum Feature {
     TransactionEpochs,
     BatchedIds,
     LeaderEpochs,
+    Suspension,
     BulkReads,
 }
 
@@ -80,6 +81,7 @@ impl Feature {
             Self::TransactionEpochs => (14, "version 2 of Kafka's transaction protocol"),
             Self::BatchedIds => (14, "batches with deduplication IDs"),
             Self::LeaderEpochs => (14, "Kafka's leader epochs"),
+            Self::Suspension => (14, "suspensions"),
             Self::BulkReads => (14, "bulk reads"),
         }
     }
@@ -157,6 +159,7 @@ mod tests {
             (Feature::Outbox, OutboxCommand::VERSION),
             (Feature::RequestDigests, dedup::VERSION),
             (Feature::BatchedIds, DedupBatch::VERSION),
+            (Feature::Suspension, messaging::suspension::VERSION),
         ];
         for (feature, version) in formats {
             assert_eq!(feature.version(), version, "{feature:?}");

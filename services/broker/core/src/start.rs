@@ -219,6 +219,7 @@ fn probe_replicas(context: &Context<Settings>, node: Arc<Node>) {
 /// readiness check, because no other broker would serve the client any better.
 fn register_notices(context: &Context<Settings>, router: &Arc<Router>) {
     cluster::redundancy::watch(context, router.clone());
+    cluster::suspension::observe(context, router.node.clone());
     let clock_router = router.clone();
     context.health.notice("clock", move || clock_router.clock_problem().map_or(Ok(()), Err));
     let links_router = router.clone();

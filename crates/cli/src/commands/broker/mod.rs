@@ -1,6 +1,7 @@
 //! `quartet broker`: cluster membership, replica placement, leadership and backups.
 
 mod snapshot;
+mod suspension;
 mod wait;
 
 use std::path::PathBuf;
@@ -85,6 +86,14 @@ pub(crate) enum BrokerCommand {
         #[arg(long, conflicts_with = "mib_per_second")]
         reset: bool,
     },
+    /// Suspend retention, webhooks or both on all brokers.
+    ///
+    /// Retention includes all expiry that deletes data. The suspension survives restarts.
+    Suspend(suspension::ActivityArgs),
+    /// Resume retention, webhooks or both. Data that has expired meanwhile is deleted.
+    Resume(suspension::ActivityArgs),
+    /// Show whether retention and webhooks are suspended.
+    Suspension,
     /// Allow a drained broker to host replicas again.
     Undrain {
         /// Broker name or ID.
@@ -142,6 +151,13 @@ pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Re
             };
             copy_limit(session, request).await
         }
+        BrokerCommand::Suspend(args) => {
+            suspension::show(session, requests.suspend(&args.activity)).await
+        }
+        BrokerCommand::Resume(args) => {
+            suspension::show(session, requests.resume(&args.activity)).await
+        }
+        BrokerCommand::Suspension => suspension::show(session, requests.suspension()).await,
         BrokerCommand::Undrain { broker } => {
             let done = format!("broker {broker} accepts replicas again");
             session.execute(requests.undrain(&broker), &done).await

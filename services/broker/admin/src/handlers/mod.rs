@@ -7,6 +7,7 @@ mod import;
 mod recover;
 mod safe_to_stop;
 mod snapshot;
+mod suspension;
 
 use std::sync::Arc;
 
@@ -36,6 +37,9 @@ pub const RULES: &[Rule] = &[
     rule(CLUSTER, All(Read), All(Admin)),
     rule(CLUSTER_GROUPS, All(Read), All(Admin)),
     rule(api::broker::COPY_LIMIT, All(Read), All(Admin)),
+    rule(api::broker::SUSPENSION, All(Read), All(Admin)),
+    rule(api::broker::SUSPEND, All(Admin), All(Admin)),
+    rule(api::broker::RESUME, All(Admin), All(Admin)),
     rule(api::node::SAFE_TO_STOP, All(Read), All(Admin)),
     rule(MEMBERS, All(Read), All(Admin)),
     rule(MEMBER, All(Read), All(Admin)),
@@ -60,6 +64,7 @@ pub fn router(archive_monitor: ArchiveMonitor) -> Router<Arc<Broker>> {
         .merge(safe_to_stop::router())
         .merge(import::router())
         .merge(snapshot::router())
+        .merge(suspension::router())
         .merge(archive::router(archive_monitor))
 }
 
@@ -69,6 +74,7 @@ pub fn openapi() -> OpenApi {
     document.merge(chassis::safe_to_stop::openapi());
     document.merge(import::Api::openapi());
     document.merge(snapshot::Api::openapi());
+    document.merge(suspension::Api::openapi());
     document.merge(archive::Api::openapi());
     document.merge(archive_status::openapi());
     chassis::resource::describe(&mut document, &[api::broker::COPY_LIMIT]);

@@ -14,7 +14,7 @@ use raft_node::{
 use runtime::Spawn as _;
 use tokio::sync::oneshot;
 
-use super::{catalog_startup, force};
+use super::{catalog_startup, force, restored_share};
 use crate::backup::continuous::restart_pin;
 use crate::config::{SERVICE_NAME, Settings};
 use crate::node::Node;
@@ -71,6 +71,7 @@ impl Member {
         );
         let startup = startup
             .map_err(StartError::from_error)?
+            .completing_shares(restored_share::complete)
             .replacing_wildcard(&context.advertised_peer_address())
             .trusting(Arc::clone(&context.peer_trust));
         let host = Host {
@@ -96,7 +97,7 @@ impl Member {
         let groups = &local.groups;
         groups.use_run_tables_after_upgrade();
         restart_pin::resume(groups, dir);
-        context.members.set(groups.any_peer_at(cluster));
+        context.members.set(groups.any_peer_at(&local.startup.cluster()));
         serve_peers(groups.peer_service());
         let recovery = force::recover_catalog(context, &local).await?;
         let initial = local.initial_membership(on_wait).await.map_err(StartError::from_error)?;
@@ -131,7 +132,10 @@ impl Member {
         tasks.spawn_until("catch_up_with_catalog", node.stop.clone(), async move {
             let me = node.id();
             let query = move |machine: &CatalogMachine| {
-                let is_registered = machine.state.brokers().contains_key(&me);
+                // The entry that a restore has created lacks the client URL.
+                let entry = machine.state.brokers().get(&me);
+                let is_registered =
+                    entry.is_some_and(|entry| !entry.announced.client_url.is_empty());
                 is_registered.then(|| machine.state.revision())
             };
             loop {

@@ -34,8 +34,10 @@ mod reconcile;
 mod recover;
 mod recover_replica;
 pub(crate) mod redundancy;
+mod restored_share;
 mod shutdown;
 mod stalls;
+pub(crate) mod suspension;
 mod voters;
 
 use std::sync::Arc;
@@ -62,8 +64,10 @@ pub(crate) use readiness::watch as watch_leader;
 pub(crate) use reconcile::Reconciler;
 pub use recover::{RecoverError, RecoveryMode};
 pub(crate) use recover_replica::RecoverReplica;
+pub use restored_share::{ShareSeed, first_commands};
 pub(crate) use shutdown::Shutdown;
 pub(crate) use stalls::watch as watch_stalls;
+pub use suspension::suspension_notice;
 
 /// The operator's actions on the cluster: membership, leadership transfer and recovery.
 pub struct ClusterAdmin {

@@ -199,10 +199,11 @@ impl Reconciler {
         directory.routing = catalog.routing().clone();
         directory.set_captures(catalog.captures());
         directory.min_version = catalog.min_version();
+        directory.suspension = catalog.suspension();
         retire_metrics(&before, &directory, &changes);
         router.node.directory.send_replace(Arc::new(directory));
         self.mark_deleted_groups(&before, &changes);
-        self.wake_leaders(&changes);
+        self.wake_leaders(&before, &changes);
         notify_subscribers(&before, &router.node.directory(), &changes);
         self.announce(&catalog).await
     }
@@ -226,8 +227,11 @@ impl Reconciler {
     }
 
     /// Wakes the leader tasks of changed resources, so that they apply the new settings.
-    fn wake_leaders(&self, changes: &[ChangedItem]) {
+    fn wake_leaders(&self, before: &Directory, changes: &[ChangedItem]) {
         let directory = self.router.node.directory();
+        if directory.suspension != before.suspension {
+            directory.groups.values().for_each(AnyGroup::wake_leader_task);
+        }
         for item in changes {
             match item {
                 ChangedItem::Topic(name) => {

@@ -130,7 +130,11 @@ impl GroupShard {
 
     async fn expire(&mut self) {
         let Ok(catalog) = self.node.local_catalog().await else { return };
-        let before_ms = self.node.now_ms().saturating_sub(self.retention.as_secs() * 1_000);
+        let before_ms = if catalog.suspension().retention {
+            0
+        } else {
+            self.node.now_ms().saturating_sub(self.retention.as_secs() * 1_000)
+        };
         self.coordinator
             .expire(before_ms, |topic, committed| is_topic_deleted(&catalog, topic, committed));
         let ended_before_ms = self.node.now_ms().saturating_sub(ENDED_TRANSACTION_RETENTION_MS);

@@ -28,6 +28,7 @@ use messaging::dispatch::LeasedMessage;
 use messaging::ids::{Epoch, Name, SessionId, SubscriptionId};
 use messaging::queue::QueueOptions;
 use messaging::routing::RoutingTable;
+use messaging::suspension::Suspension;
 use mutex::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -92,6 +93,7 @@ pub struct Directory {
     pub storage_limits: StorageLimits,
     pub routing: RoutingTable,
     pub captures: Arc<CaptureIndex>,
+    pub(crate) suspension: Suspension,
     /// The newest entry version that every broker supports.
     pub(crate) min_version: u32,
     pub(crate) caught_up: CaughtUp,
@@ -359,6 +361,10 @@ impl AnyGroup {
 
     pub(crate) fn is_here(&self) -> bool {
         with_handle!(self, |handle| handle.route.is_here())
+    }
+
+    pub(crate) fn wake_leader_task(&self) {
+        with_handle!(self, |handle| handle.route.maintenance.notify_one());
     }
 
     pub(crate) fn is_corrupt(&self) -> bool {

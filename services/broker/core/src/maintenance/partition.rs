@@ -79,6 +79,9 @@ impl PartitionMaintenance {
         ctx: &OpContext<PartitionHandle>,
         state: Option<CleaningState>,
     ) {
+        if state.is_none() {
+            self.cleaning = None;
+        }
         if std::mem::replace(&mut self.cleaning_state, state) == state {
             return;
         }
@@ -241,7 +244,8 @@ fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
     let needs_upgrade =
         !machine.state.is_upgraded() && machine.state.subscriptions().next().is_some();
     let is_sparse = MessageStore::Partition(&machine.state).is_sparse();
-    let cleaning = machine.state.is_converted().then(|| CleaningState {
+    let may_clean = machine.state.is_converted() && !machine.state.is_retention_suspended();
+    let cleaning = may_clean.then(|| CleaningState {
         settings_version: machine.state.version(),
         clean_until: machine.state.clean_until(),
         is_dirty: machine.state.is_dirty(),

@@ -14,6 +14,7 @@
 mod completeness;
 mod corruption;
 mod sleep;
+mod suspension;
 mod transfer_job;
 
 use std::sync::Arc;
@@ -180,6 +181,7 @@ async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
 
 async fn run_task<T: LeaderTask>(ctx: &OpContext<T::On>, mut task: T) {
     let mut configured: Option<Arc<T::Entry>> = None;
+    let mut configured_suspension = None;
     let job = ctx.node().jobs.register_for(T::NAME, ctx.handle.route().title());
     let gate = &ctx.handle.route().deliveries;
     loop {
@@ -189,13 +191,21 @@ async fn run_task<T: LeaderTask>(ctx: &OpContext<T::On>, mut task: T) {
         }
         job.start();
         let entry = T::entry(&ctx.handle, &ctx.node().directory());
+        let suspended = ctx.node().directory().suspension;
         let is_new = match (&entry, &configured) {
-            (Some(entry), Some(previous)) => !Arc::ptr_eq(entry, previous),
+            (Some(entry), Some(previous)) => {
+                !Arc::ptr_eq(entry, previous) || configured_suspension != Some(suspended)
+            }
             (entry, _) => entry.is_some(),
         };
         let mut outcome = Ok(());
         if is_new {
-            outcome = task.configure(ctx).await;
+            outcome = Box::pin(suspension::follow(ctx, suspended)).await;
+            if outcome.is_ok() {
+                outcome = task.configure(ctx).await;
+            }
+            // A failed attempt may have reached the log.
+            configured_suspension = outcome.is_ok().then_some(suspended);
             if outcome.is_ok() {
                 configured = entry;
 

@@ -123,6 +123,10 @@ impl Sessions {
     }
 
     fn must_evict(&self, catalog: &Catalog, broker: NodeId) -> bool {
+        // The exclusive queues of a backup have owners that this cluster does not know.
+        if catalog.suspension().retention && !catalog.brokers().contains_key(&broker) {
+            return false;
+        }
         let delay =
             if self.router.has_stopped(broker) { EVICTION_DELAY } else { SUSPICION_TIMEOUT };
         let is_dead = catalog.brokers().get(&broker).is_none_or(|entry| {

@@ -111,6 +111,8 @@ pub(crate) trait HostedMachine: StateMachine + Default {
     fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>);
     /// Ends leadership and drops the leader-local state.
     fn follow(&mut self);
+    /// Returns true if the group's log has suspended its retention.
+    fn is_retention_suspended(&self) -> bool;
 }
 
 impl StateMachine for CatalogMachine {
@@ -178,6 +180,10 @@ impl HostedMachine for PartitionMachine {
     fn follow(&mut self) {
         self.state.follow();
         self.waker = MaintenanceWaker::default();
+    }
+
+    fn is_retention_suspended(&self) -> bool {
+        self.state.is_retention_suspended()
     }
 }
 
@@ -248,6 +254,10 @@ impl HostedMachine for QueueMachine {
         self.reply_waiters.clear();
         self.waker = MaintenanceWaker::default();
     }
+
+    fn is_retention_suspended(&self) -> bool {
+        self.state.is_retention_suspended()
+    }
 }
 
 impl StateMachine for StreamsMachine {
@@ -288,6 +298,10 @@ impl HostedMachine for StreamsMachine {
 
     /// The read times of a former leader are never used again.
     fn follow(&mut self) {}
+
+    fn is_retention_suspended(&self) -> bool {
+        self.state.is_retention_suspended()
+    }
 }
 
 fn unreadable(error: messaging::snapshot::SnapshotError) -> RestoreError {

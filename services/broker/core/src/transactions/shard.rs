@@ -111,6 +111,7 @@ impl Coordinator for TransactionShard {
             Event::Opened(ticket, result) => self.coordinator.opened(ticket, result),
             Event::Ended(ending) => self.coordinator.ended(&ending, now_ms),
             Event::Tick => self.coordinator.tick(now_ms),
+            Event::Expiry if self.context.participants.node.directory().suspension.retention => (),
             Event::Expiry => {
                 let retention_ms = self.context.retention.as_secs() * 1_000;
                 self.coordinator.expire(now_ms.saturating_sub(retention_ms));

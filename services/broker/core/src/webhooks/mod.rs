@@ -177,7 +177,10 @@ impl Pushers {
     /// Starts the missing pushers and replaces those whose settings have changed. A replaced pusher
     /// leases no more messages, and completes its requests in flight.
     pub(crate) fn reconcile(&mut self, ctx: &OpContext<PartitionHandle>) {
-        let Some(topic) = ctx.handle.topic_in(&ctx.node().directory()) else {
+        let directory = ctx.node().directory();
+        let Some(topic) =
+            ctx.handle.topic_in(&directory).filter(|_| !directory.suspension.webhooks)
+        else {
             return self.running.clear();
         };
         let is_same = |name: &Name, running: &Arc<SubscriptionHandle>| {
