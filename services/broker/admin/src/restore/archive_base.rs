@@ -1,6 +1,6 @@
 //! Reads the base of an archive stream, and writes its groups into the new data directory.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::ops::RangeInclusive;
 
 use archive::{BaseItem, Replay, ReplayError};
@@ -9,9 +9,9 @@ use broker_core::backup::format::skip_through;
 use bytes::Bytes;
 use consensus::{GroupId, Index};
 use messaging::catalog::{CATALOG, Catalog};
-use raft_node::Importer;
 
-use super::{RestoreError, sole_voter};
+use super::RestoreError;
+use super::destination::Destination;
 
 /// The records of a base.
 pub(super) struct BaseReader<'a, R> {
@@ -63,37 +63,27 @@ impl<'a, R: Read> BaseReader<'a, R> {
         Ok((catalog, index))
     }
 
-    /// Imports the rest of the current group as `id`. `title` names it in errors.
+    /// Imports the rest of the current group, which is `id`. `title` names it in errors.
     pub(super) async fn import_group(
         &mut self,
-        importer: &mut Importer,
+        destination: &mut Destination<'_>,
         id: GroupId,
         index: Index,
         title: &str,
     ) -> Result<(), RestoreError> {
-        // `encode` can return only errors of the written file, so it leaves those of the input here.
-        let mut read_result = Ok(());
-        let encode = |file: &mut dyn Write| loop {
-            match self.next_state() {
-                Ok(Some(piece)) => file.write_all(&piece)?,
-                Ok(None) => return Ok(()),
-                Err(error) => {
-                    read_result = Err(error);
-                    return Ok(());
-                }
-            }
-        };
-        importer.begin(id, index, &sole_voter(importer), encode).await?;
-        read_result?;
-
+        destination.begin(id, index, &mut || self.next_state()).await?;
         let mut retained = self.read_retained()?;
+        if !destination.keeps(id) {
+            // The input may lack the messages of this group.
+            retained.clear();
+        }
         let mut missing = retained.as_mut_slice();
         loop {
             match self.next_record()? {
                 Some(Record::Messages(mut entries)) => {
                     entries.retain(|(index, _)| take_if_next(&mut missing, *index));
                     if !entries.is_empty() {
-                        importer.add_entries(id, entries).await?;
+                        destination.add_entries(id, entries).await?;
                     }
                 }
                 other => {
@@ -106,7 +96,7 @@ impl<'a, R: Read> BaseReader<'a, R> {
             let gap = format!("the base backup lacks log entry {} of {title}", range.start());
             return Err(ReplayError::Gap(gap).into());
         }
-        Ok(importer.end(id).await?)
+        Ok(destination.end(id).await?)
     }
 
     fn next_state(&mut self) -> Result<Option<Bytes>, RestoreError> {

@@ -1,10 +1,10 @@
 //! `restore --archive-stream`: restores a base backup and the changes up to one time.
 //!
 //! Only the catalog's entries are applied here. Those of the other groups are appended to their logs,
-//! and the broker applies them at its first start, so memory does not depend on the number of messages.
+//! and the broker applies them at its first start.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::Path;
 
 use archive::{Change, Checkpoint, Replay, ReplayError, ReplayOptions, Target};
@@ -12,18 +12,16 @@ use broker_core::backup::continuous::{BatchClock, CursorHead, Record, SERVICE};
 use bytes::Bytes;
 use chassis::clock::Clock;
 use chassis::clock_file::Skew;
-use consensus::{GroupId, Index, Term};
-use messaging::catalog::{CATALOG, Catalog, Kind, RestoredIds};
+use consensus::{GroupId, Index};
+use messaging::catalog::{CATALOG, Catalog, Kind, Placement};
 use messaging::partition::Partition;
 use messaging::queue::Queue;
-use messaging::skip::SkipIds;
 use messaging::stream::Streams;
-use raft_node::Importer;
 use storage::data_dir::RestoreTarget;
 
 use super::archive_base::{BaseReader, decode};
-use super::{RestoreError, runtime, sole_voter, write_catalog};
-use crate::cluster_time::ClusterTime;
+use super::destination::{Contents, Destination, Plan};
+use super::{RestoreError, runtime};
 
 /// The index of a new group's initial membership, after which its archived log starts.
 const FIRST_INDEX: Index = Index(1);
@@ -34,11 +32,13 @@ pub(super) struct Summary {
     pub(super) queues: usize,
     pub(super) time_ms: u64,
     pub(super) skew: Skew,
+    pub(super) contents: Contents,
 }
 
 pub(super) fn restore(
     input: impl Read,
     options: &ReplayOptions,
+    plan: &Plan,
     data_dir: &Path,
 ) -> Result<Summary, RestoreError> {
     let target = options.target();
@@ -50,7 +50,7 @@ pub(super) fn restore(
     let directory = RestoreTarget::prepare(data_dir)?;
     let mut replay = Replay::open(input, SERVICE, target)?;
     let summary = runtime()?.block_on(async {
-        let mut restore = Restore::from_base(&mut replay, until_ms, directory.path()).await?;
+        let mut restore = Restore::from_base(&mut replay, until_ms, plan, directory.path()).await?;
         restore.checkpoint(replay.checkpoint()).await?;
         // The base may already reach the target.
         while until_ms.is_none_or(|until_ms| restore.time_ms < until_ms) {
@@ -63,7 +63,7 @@ pub(super) fn restore(
         // An extract must have the messages whose retention has ended since the target.
         let is_extract = options.extract.is_some();
         let now = if is_extract { restore.time_ms } else { Clock::system().unix_ms() };
-        restore.finish(directory.path(), now).await
+        restore.finish(now).await
     })?;
     directory.commit()?;
     Ok(summary)
@@ -73,8 +73,8 @@ pub(super) fn restore(
 ///
 /// A batch can have entries that are later than its checkpoint. They are written at once, but are
 /// *provisional* until a checkpoint covers them: without a target, the last one ends the restore.
-struct Restore {
-    importer: Importer,
+struct Restore<'a> {
+    destination: Destination<'a>,
     until_ms: Option<u64>,
     /// The time up to which all entries are final.
     time_ms: u64,
@@ -88,7 +88,6 @@ struct Restore {
     newest_catalog: Catalog,
     provisional_catalog: VecDeque<(u64, Bytes)>,
     catalog_log: LogProgress,
-    ids: RestoredIds,
     /// The groups by their archived IDs, until their deletion is final.
     groups: BTreeMap<GroupId, RestoredGroup>,
     /// The groups that have provisional entries.
@@ -96,7 +95,6 @@ struct Restore {
 }
 
 struct RestoredGroup {
-    id: GroupId,
     kind: Kind,
     /// `None` for a group of the base that has not been read.
     log: Option<LogProgress>,
@@ -134,26 +132,22 @@ impl LogProgress {
     }
 }
 
-impl Restore {
+impl<'a> Restore<'a> {
     async fn from_base(
         replay: &mut Replay<impl Read>,
         until_ms: Option<u64>,
-        data_dir: &Path,
+        plan: &'a Plan,
+        data_dir: &'a Path,
     ) -> Result<Self, RestoreError> {
         let (mut base, base_ms) = BaseReader::open(replay)?;
-        // New ids derive from this time, so a clock that is far behind must not lower it.
-        let now = Clock::system().unix_ms().max(base_ms);
         let (catalog, catalog_index) = base.read_catalog()?;
-        let mut ids = catalog.restored_ids(now);
         let mut groups = BTreeMap::new();
         for (old, placement) in catalog.groups() {
             let kind = placement.kind.clone();
-            let id = ids.assign(*old, &kind);
-            groups.insert(*old, RestoredGroup { id, kind, log: None, last_final: Index::ZERO });
+            groups.insert(*old, RestoredGroup { kind, log: None, last_final: Index::ZERO });
         }
         let mut restore = Self {
-            // Ack ids name the term of their delivery. No earlier cluster has reached this one.
-            importer: Importer::open(data_dir, Term(now))?,
+            destination: Destination::open(data_dir, plan, &catalog, base_ms)?,
             until_ms,
             time_ms: 0,
             skew: Skew::default(),
@@ -163,7 +157,6 @@ impl Restore {
             catalog,
             provisional_catalog: VecDeque::new(),
             catalog_log: LogProgress::at(catalog_index),
-            ids,
             groups,
             provisional_groups: BTreeMap::new(),
         };
@@ -174,8 +167,7 @@ impl Restore {
             };
             let group = restore.groups.get_mut(&id).filter(|group| group.log.is_none());
             let group = group.ok_or(ReplayError::Order("a group of the catalog"))?;
-            base.import_group(&mut restore.importer, group.id, index, &group.kind.to_string())
-                .await?;
+            base.import_group(&mut restore.destination, id, index, &group.kind.to_string()).await?;
             group.log = Some(LogProgress::at(index));
             group.last_final = index;
         }
@@ -217,27 +209,31 @@ impl Restore {
             let _ = self.newest_catalog.apply(&payload);
             self.provisional_catalog.push_back((self.catalog_log.time_ms, payload));
             let created = self.newest_catalog.groups().range(first_new..);
-            let created: Vec<_> = created.map(|(id, group)| (*id, group.kind.clone())).collect();
-            for (old, kind) in created {
-                self.create_group(old, kind).await?;
+            let created: Vec<_> = created.map(|(id, group)| (*id, group.clone())).collect();
+            for (old, placement) in created {
+                self.create_group(old, &placement).await?;
             }
         }
         Ok(())
     }
 
-    async fn create_group(&mut self, old: GroupId, kind: Kind) -> Result<(), RestoreError> {
+    async fn create_group(
+        &mut self,
+        old: GroupId,
+        placement: &Placement,
+    ) -> Result<(), RestoreError> {
+        let kind = placement.kind.clone();
         let snapshot = match kind {
             Kind::Partition { .. } => Partition::default().snapshot()(),
             Kind::Queue { .. } => Queue::default().snapshot()(),
             Kind::Streams { .. } => Streams::default().snapshot()(),
         };
-        let id = self.ids.assign(old, &kind);
-        let members = sole_voter(&self.importer);
-        let encode = |file: &mut dyn Write| file.write_all(&snapshot);
-        self.importer.begin(id, FIRST_INDEX, &members, encode).await?;
-        self.importer.end(id).await?;
+        let mut state = Some(Bytes::from(snapshot));
+        self.destination.add_group(old, placement);
+        self.destination.begin(old, FIRST_INDEX, &mut || Ok(state.take())).await?;
+        self.destination.end(old).await?;
         let log = Some(LogProgress::at(FIRST_INDEX));
-        self.groups.insert(old, RestoredGroup { id, kind, log, last_final: FIRST_INDEX });
+        self.groups.insert(old, RestoredGroup { kind, log, last_final: FIRST_INDEX });
         Ok(())
     }
 
@@ -262,7 +258,7 @@ impl Restore {
             }
         }
         if !entries.is_empty() {
-            self.importer.append_uncommitted(group.id, entries).await?;
+            self.destination.append_uncommitted(old, entries).await?;
         }
         Ok(())
     }
@@ -305,40 +301,32 @@ impl Restore {
     async fn remove_unlisted_groups(&mut self, end: GroupId) -> Result<(), RestoreError> {
         let listed = self.catalog.groups();
         let unlisted = self.groups.extract_if(..end, |old, _| !listed.contains_key(old));
-        let ids: Vec<GroupId> = unlisted.map(|(_, group)| group.id).collect();
+        let ids: Vec<GroupId> = unlisted.map(|(old, _)| old).collect();
         for id in ids {
-            self.importer.remove(id).await?;
+            self.destination.remove(id).await?;
         }
         Ok(())
     }
 
-    async fn finish(mut self, data_dir: &Path, now: u64) -> Result<Summary, RestoreError> {
+    async fn finish(mut self, now: u64) -> Result<Summary, RestoreError> {
         self.remove_unlisted_groups(GroupId(u64::MAX)).await?;
         let now = now.max(self.time_ms);
-        let cluster_ms = self.skew.to_service(now);
-        let cluster_time = ClusterTime::start(Clock::system(), cluster_ms);
-        let skip_ids = SkipIds::payload(cluster_ms, now);
         for (old, group) in &self.groups {
             if group.log.is_none() {
                 return Err(missing_group(&group.kind).into());
             }
-            let next = group.last_final.next();
             if self.provisional_groups.contains_key(old) {
-                self.importer.truncate(group.id, next).await?;
+                self.destination.truncate(*old, group.last_final.next()).await?;
             }
-            self.importer.append(group.id, next, skip_ids.clone()).await?;
+            self.destination.commit(*old, group.last_final);
         }
-        let summary = Summary {
+        Ok(Summary {
             topics: broker_core::directory::user_topic_count(&self.catalog),
             queues: self.catalog.queues().len(),
             time_ms: self.time_ms,
             skew: self.skew,
-        };
-        let restored = self.catalog.into_renumbered(self.importer.node(), self.ids);
-        write_catalog(&mut self.importer, &restored.snapshot).await?;
-        self.importer.finish().await?;
-        cluster_time.save(data_dir).map_err(RestoreError::Clock)?;
-        Ok(summary)
+            contents: self.destination.finish(self.catalog, self.skew, now).await?,
+        })
     }
 }
 

@@ -1,40 +1,42 @@
-//! `quartet-broker restore`: creates the data directory of a new single-broker cluster.
+//! `quartet-broker restore`: creates the data directory of a broker in a new cluster.
 
 mod archive_base;
 mod archive_stream;
+mod destination;
+mod expiry;
+mod initial_cluster;
+mod snapshot_file;
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufReader, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use api::broker::BackupSummary;
+use api::broker::{BackupSummary, SUSPENDABLE};
 use archive::{ReplayError, ReplayOptions};
-use broker_core::backup::format::{FormatError, Reader, Record};
+use broker_core::backup::format::FormatError;
+use broker_core::cluster::suspension_notice;
 use broker_core::encoding::timestamp::rfc3339;
 use broker_core::partial_restore::extract::Extraction;
-use bytes::Bytes;
-use chassis::clock::Clock;
-use chassis::clock_file::Skew;
 use chassis::problem::chain;
 use clap::{CommandFactory as _, Parser};
-use consensus::{GroupId, Index, Membership, Term};
+use consensus::{GroupId, Index, Membership};
 use messaging::catalog::{CATALOG, Catalog};
 use messaging::ids::Millis;
-use messaging::skip::SkipIds;
+use messaging::suspension::{Suspension, SuspensionChange};
 use raft_node::{ImportError, Importer, MemberInfo};
-use storage::data_dir::{DataDirError, RestoreTarget};
+use storage::data_dir::DataDirError;
 
-use crate::cluster_time::ClusterTime;
+use destination::{Contents, Plan, Scope};
+use initial_cluster::ClusterOptions;
 
 /// Exit code for an invalid command line.
 const USAGE: u8 = 2;
 
 /// Create a data directory from a backup
 ///
-/// The directory belongs to a new cluster with one broker, which can have any name. Start it, and add
-/// brokers with `quartet broker add` to replicate the data again.
+/// The directory belongs to a new cluster. With --initial-cluster, it gets only the replicas of one of
+/// several brokers. Otherwise the cluster has one broker, which can have any name.
 #[derive(Debug, Parser)]
 #[command(name = "restore", bin_name = "quartet-broker restore", version = chassis::VERSION)]
 struct Options {
@@ -46,6 +48,25 @@ struct Options {
     /// Data directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Start the cluster with retention, webhooks or both suspended, until `quartet broker resume`.
+    /// Retention includes all expiry that deletes data. Without a value: all
+    #[arg(long, value_name = "ACTIVITY", value_parser = SUSPENDABLE.to_vec(), ignore_case = true)]
+    #[arg(num_args = 0..=1, value_delimiter = ',', default_missing_value = "all")]
+    suspend: Vec<String>,
+}
+
+impl Options {
+    fn plan(&self) -> Result<Plan, RestoreError> {
+        let scope = match self.cluster.parse().map_err(RestoreError::Cluster)? {
+            Some(cluster) => Scope::Share(cluster),
+            None if self.replay.extract.is_some() => Scope::Extract(Box::new(|_| true)),
+            None => Scope::All,
+        };
+        let changes = self.suspend.iter().filter_map(|name| SuspensionChange::of(name, true));
+        Ok(Plan { scope, suspension: changes.fold(Suspension::default(), Suspension::changed) })
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +81,8 @@ enum RestoreError {
         "a broker has a log per partition and queue, and no single position; restore to a time"
     )]
     Position,
+    #[error("invalid --initial-cluster: {0}")]
+    Cluster(String),
     #[error(transparent)]
     Target(#[from] DataDirError),
     #[error(transparent)]
@@ -77,36 +100,62 @@ pub(crate) fn command() -> clap::Command {
 
 /// Runs `restore`. `arguments` starts with the name of the program.
 pub(crate) fn run(arguments: &[String], extract: fn(Extraction) -> ExitCode) -> ExitCode {
-    let Options { from, replay, data_dir } = match Options::try_parse_from(arguments.iter().skip(1))
-    {
+    let options = match Options::try_parse_from(arguments.iter().skip(1)) {
         Ok(options) => options,
         Err(error) => {
             let _ = error.print();
             return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
         }
     };
-    let restored = match &from {
-        Some(file) => restore(file, &data_dir).map(|summary| report(&summary)),
-        None => {
-            let restored = archive_stream::restore(io::stdin().lock(), &replay, &data_dir);
-            if let (Ok(summary), Some(file)) = (&restored, replay.extract) {
-                let archive_stream::Summary { time_ms, skew, .. } = *summary;
-                return extract(Extraction { data_dir, file, time_ms, skew });
-            }
-            restored.map(|summary| report_archive(&summary))
-        }
-    };
-    match restored {
-        Ok(()) => {
-            telemetry::note!("start it with: quartet-broker --data-dir {}", data_dir.display());
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            let source = from.map_or("the archive".to_owned(), |file| file.display().to_string());
-            telemetry::note!("quartet-broker: cannot restore {source}: {}", chain(&error));
-            ExitCode::FAILURE
-        }
+    restore(&options, extract).unwrap_or_else(|error| {
+        let source =
+            options.from.map_or("the archive".to_owned(), |file| file.display().to_string());
+        telemetry::note!("quartet-broker: cannot restore {source}: {}", chain(&error));
+        ExitCode::FAILURE
+    })
+}
+
+fn restore(
+    options: &Options,
+    extract: fn(Extraction) -> ExitCode,
+) -> Result<ExitCode, RestoreError> {
+    let Options { from, replay, data_dir, .. } = options;
+    let plan = options.plan()?;
+    if let Some(file) = from {
+        let (summary, contents) = snapshot_file::restore(file, &plan, data_dir)?;
+        report(&summary);
+        report_start(&plan, &contents, data_dir);
+        return Ok(ExitCode::SUCCESS);
     }
+    let summary = archive_stream::restore(io::stdin().lock(), replay, &plan, data_dir)?;
+    let archive_stream::Summary { time_ms, skew, .. } = summary;
+    if let Some(file) = replay.extract.clone() {
+        return Ok(extract(Extraction { data_dir: data_dir.clone(), file, time_ms, skew }));
+    }
+    report_archive(&summary);
+    if matches!(plan.scope, Scope::Share(_)) {
+        telemetry::note!("restore the other brokers with --until {}", rfc3339(time_ms));
+    }
+    report_start(&plan, &summary.contents, data_dir);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the effects of a start, and the command for it.
+fn report_start(plan: &Plan, contents: &Contents, data_dir: &Path) {
+    let mut node = String::new();
+    if let Scope::Share(cluster) = &plan.scope {
+        let groups = count(contents.all_groups, "group");
+        telemetry::note!(
+            "this broker has {} of {groups}; the cluster starts once all of its brokers run",
+            contents.kept_groups
+        );
+        node = format!(" --node {}", cluster.name);
+    }
+    contents.expiry.print(plan.suspension, data_dir);
+    if let Some(notice) = suspension_notice(plan.suspension) {
+        telemetry::note!("{notice}");
+    }
+    telemetry::note!("start it with: quartet-broker{node} --data-dir {}", data_dir.display());
 }
 
 pub(crate) fn count(count: usize, noun: &str) -> String {
@@ -136,92 +185,6 @@ fn report(summary: &BackupSummary) {
 fn runtime() -> Result<tokio::runtime::Runtime, RestoreError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.map_err(RestoreError::Runtime)
-}
-
-/// The membership of a restored partition, queue or stream group.
-fn sole_voter(importer: &Importer) -> Membership {
-    Membership { voters: [importer.node()].into_iter().collect(), ..Membership::default() }
-}
-
-fn restore(from: &Path, data_dir: &Path) -> Result<BackupSummary, RestoreError> {
-    let file = File::open(from).map_err(FormatError::Io)?;
-    let (reader, summary) = Reader::open(BufReader::new(file))?;
-    let runtime = runtime()?;
-    // New ids derive from this time, so a clock that is far behind must not lower it.
-    let now = Clock::system().unix_ms().max(summary.taken_ms);
-    let cluster_ms = Skew::from_ms(summary.clock_skew_ms).to_service(now);
-    let cluster_time = ClusterTime::start(Clock::system(), cluster_ms);
-    let target = RestoreTarget::prepare(data_dir)?;
-    // Ack ids name the term of their delivery. No earlier cluster has reached this one.
-    let importer = Importer::open(target.path(), Term(now))?;
-    let skip_ids = SkipIds::payload(cluster_ms, now);
-    runtime.block_on(Restore { reader, importer, now, skip_ids }.run())?;
-    cluster_time.save(target.path()).map_err(RestoreError::Clock)?;
-    target.commit()?;
-    Ok(summary)
-}
-
-struct Restore {
-    reader: Reader<BufReader<File>>,
-    importer: Importer,
-    now: Millis,
-    /// The first command that each restored group applies.
-    skip_ids: Bytes,
-}
-
-impl Restore {
-    async fn run(mut self) -> Result<(), RestoreError> {
-        let mut remaining = self.import_catalog().await?;
-        loop {
-            match self.reader.next_record()? {
-                Record::Group { id, last_index } => {
-                    let id = remaining.remove(&id).ok_or(FormatError::Corrupt("unknown group"))?;
-                    self.import_group(id, last_index).await?;
-                }
-                Record::End if remaining.is_empty() => break,
-                _ => return Err(FormatError::Corrupt("a group is incomplete").into()),
-            }
-        }
-        self.reader.finish()?;
-        Ok(self.importer.finish().await?)
-    }
-
-    /// Returns the new id of each group by its id in the backup.
-    async fn import_catalog(&mut self) -> Result<BTreeMap<GroupId, GroupId>, RestoreError> {
-        let Record::Group { id: CATALOG, .. } = self.reader.next_record()? else {
-            return Err(FormatError::Corrupt("the catalog is missing").into());
-        };
-        let mut snapshot = Vec::new();
-        while let Some(part) = self.reader.next_state()? {
-            snapshot.extend_from_slice(&part.into_bytes());
-        }
-        let mut catalog = Catalog::default();
-        catalog.restore(&snapshot).map_err(|_| FormatError::Version)?;
-        Ok(import_catalog(&mut self.importer, catalog, self.now).await?)
-    }
-
-    async fn import_group(&mut self, id: GroupId, last_index: Index) -> Result<(), RestoreError> {
-        let members = sole_voter(&self.importer);
-        // `encode` can return only errors of the written file, so it leaves those of the backup here.
-        let mut read_result = Ok(());
-        let encode = |file: &mut dyn Write| loop {
-            match self.reader.next_state() {
-                Ok(Some(part)) => file.write_all(&part.into_bytes())?,
-                Ok(None) => return Ok(()),
-                Err(error) => {
-                    read_result = Err(error);
-                    return Ok(());
-                }
-            }
-        };
-        self.importer.begin(id, last_index, &members, encode).await?;
-        read_result?;
-        while let Some(entries) = self.reader.next_entries()? {
-            self.importer.add_entries(id, entries).await?;
-        }
-        self.importer.end(id).await?;
-        Ok(self.importer.append(id, last_index.next(), self.skip_ids.clone()).await?)
-    }
 }
 
 /// Writes the catalog of the new cluster, and returns the new id of each group by its old id.
