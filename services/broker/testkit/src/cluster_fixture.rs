@@ -51,6 +51,11 @@ impl Cluster {
     pub async fn start_prepared(world: &World, count: usize, prepare: impl Fn(&mut Node)) -> Self {
         let mut nodes: Vec<_> = (1..=count).map(|number| Node::simulated(world, number)).collect();
         nodes.iter_mut().for_each(prepare);
+        Self::start_nodes(world, nodes).await
+    }
+
+    /// Starts simulated brokers that the test has created.
+    pub async fn start_nodes(world: &World, nodes: Vec<Node>) -> Self {
         Self::start_of(nodes, Some(world.clone())).await
     }
 

@@ -51,7 +51,7 @@ enum Host {
 
 impl Node {
     /// Creates a stopped broker on a new simulated machine.
-    pub(crate) fn simulated(world: &World, number: usize) -> Self {
+    pub fn simulated(world: &World, number: usize) -> Self {
         let machine = world.machine(&format!("b{number}"));
         Self::new(number, machine.address(7000), machine.address(7001), Host::Simulated(machine))
     }

@@ -11,6 +11,8 @@ mod files;
 mod gaps;
 mod purged;
 mod queue_options;
+mod shares;
+mod suspension;
 
 use std::path::Path;
 use std::process::Command;
@@ -37,10 +39,20 @@ async fn download(broker: &Broker) -> Vec<u8> {
 
 /// Runs `quartet-broker restore`. Both results hold its stderr.
 fn restore_into(backup: &[u8], data_dir: &Path) -> Result<String, String> {
+    restore_with(backup, data_dir, &[])
+}
+
+/// Like [`restore_into`], with further options. With `--archive-stream`, the backup is such a stream.
+fn restore_with(backup: &[u8], data_dir: &Path, options: &[&str]) -> Result<String, String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), backup).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_quartet-broker"));
-    command.args(["restore", "--from"]).arg(file.path()).arg("--data-dir").arg(data_dir);
+    command.args(["restore", "--data-dir"]).arg(data_dir).args(options);
+    if options.contains(&"--archive-stream") {
+        command.stdin(file.reopen().unwrap());
+    } else {
+        command.arg("--from").arg(file.path());
+    }
     let output = command.output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     if output.status.success() { Ok(stderr) } else { Err(stderr) }

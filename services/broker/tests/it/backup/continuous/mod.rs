@@ -4,6 +4,7 @@ mod bases;
 mod gaps;
 mod point_in_time;
 mod routing;
+mod shares;
 
 use std::collections::BTreeMap;
 use std::io::{Seek as _, Write as _};
