@@ -49,7 +49,7 @@ pub fn split<M: DeserializeOwned>(
     buffer: &mut BytesMut,
 ) -> Result<Option<(M, BytesMut)>, DecodeError> {
     let Some(header) = buffer.first_chunk() else { return Ok(None) };
-    let header = Header::parse(header)?;
+    let header = Header::parse(header, MAX_MESSAGE_BYTES)?;
     let Some(body) = buffer.get(HEADER_BYTES..HEADER_BYTES + header.len) else { return Ok(None) };
     let message = header.decode_body(body)?;
     Ok(Some((message, buffer.split_to(HEADER_BYTES + header.len))))
@@ -57,9 +57,17 @@ pub fn split<M: DeserializeOwned>(
 
 /// Reads the next message. The end of the input is an error, because every sequence has a last frame.
 pub fn read<M: DeserializeOwned>(input: &mut impl Read) -> Result<M, DecodeError> {
+    read_up_to(input, MAX_MESSAGE_BYTES)
+}
+
+/// Like [`read`], with another limit than [`MAX_MESSAGE_BYTES`].
+pub fn read_up_to<M: DeserializeOwned>(
+    input: &mut impl Read,
+    max_bytes: usize,
+) -> Result<M, DecodeError> {
     let mut header = [0; HEADER_BYTES];
     input.read_exact(&mut header)?;
-    let header = Header::parse(&header)?;
+    let header = Header::parse(&header, max_bytes)?;
     let mut body = vec![0; header.len];
     input.read_exact(&mut body)?;
     header.decode_body(&body)
@@ -71,10 +79,10 @@ struct Header {
 }
 
 impl Header {
-    fn parse(header: &[u8; HEADER_BYTES]) -> Result<Self, DecodeError> {
+    fn parse(header: &[u8; HEADER_BYTES], max_bytes: usize) -> Result<Self, DecodeError> {
         let mut fields = &header[..];
         let len = fields.get_u32_le() as usize;
-        if len > MAX_MESSAGE_BYTES {
+        if len > max_bytes {
             return Err(DecodeError::TooLong(len));
         }
         Ok(Self { len, checksum: fields.get_u32_le() })

@@ -7,11 +7,13 @@
 //!    stored form, it uses the routes of this module.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::Path;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use crate::partial::{Detail, LargeKeyStep, QueueImport, ReplayPlan, TopicImport};
 
 /// The replica's route for a [`KeyImport`].
 pub const KEY_IMPORT_ROUTE: &str = "/v1/import";
@@ -81,6 +83,11 @@ pub enum Item {
         /// The time that the replay has reached.
         time_ms: u64,
     },
+    /// Any other item.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    Detail(Detail),
 }
 
 /// A consumer whose position the broker stores.
@@ -145,6 +152,11 @@ pub enum KeyImport {
         /// The upload, if the key has elements.
         upload: Option<String>,
     },
+    /// A step for large data of a key. The record has no value.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    Large { record: KeyRecord, step: LargeKeyStep },
 }
 
 /// A request that stores the `data` of an [`Item::Messages`] in the broker.
@@ -171,6 +183,16 @@ pub enum MessageImport {
         /// The messages.
         data: Bytes,
     },
+    /// Restores other state of a topic than its messages.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    TopicState(TopicImport),
+    /// Restores other state of a queue than its messages.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    QueueState(QueueImport),
 }
 
 /// The JSON response to a [`MessageImport`].
@@ -182,6 +204,20 @@ pub struct MessageImportResponse {
     /// The offset after the batch, or the partition's first offset for a request without data. `None`
     /// for a queue and for an old duplicate.
     pub offset: Option<u64>,
+}
+
+/// Returns the part of an extract that has no items yet, and the plan if this is the second replay.
+///
+/// This item is internal to Quartet.
+#[doc(hidden)]
+pub fn read_request(path: &Path) -> io::Result<(Part, Option<ReplayPlan>)> {
+    let mut file = BufReader::new(File::open(path)?);
+    let part = crate::read(&mut file).map_err(io::Error::other)?;
+    if file.fill_buf()?.is_empty() {
+        return Ok((part, None));
+    }
+    let plan: ReplayPlan = crate::read(&mut file).map_err(io::Error::other)?;
+    Ok((part, Some(plan)))
 }
 
 /// Appends items to an extract.

@@ -21,6 +21,8 @@ mod codec;
 pub mod extract;
 #[doc(hidden)]
 pub mod lag;
+#[doc(hidden)]
+pub mod partial;
 mod replay;
 mod target;
 
