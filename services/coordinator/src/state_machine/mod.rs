@@ -332,7 +332,7 @@ impl StateMachine for StoreMachine {
         let before = StoreCounters::of(&state.store);
         let mut may_remove = false;
         let outcome = apply_entry(&mut state.store, entry, |command, store| {
-            may_remove = removals::may_remove(command);
+            may_remove = removals::may_remove(command, store);
             if let Some(at) = command.compaction_revision() {
                 if !shared.pins.is_empty() {
                     pinned = Some(store.mvcc.clone());

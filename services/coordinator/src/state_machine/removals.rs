@@ -6,10 +6,14 @@ use std::collections::VecDeque;
 use consensus::Index;
 
 use super::Outcome;
+use crate::store::consul::keys::{is_reserved, split_instance};
 use crate::store::{Command, KeyRange, Op, OpResult, Reply, Revision, Store, TxnResult};
 
 /// About 1 MiB.
 const MAX_REMOVALS: usize = 32_768;
+/// The prefixes of the keys that Quartet's own nodes hold with leases, besides their registrations.
+const NODE_PREFIXES: [&str; 4] =
+    ["quartet/acme/", "quartet/clusters/", "quartet/replication/", "quartet/wants/"];
 
 /// The effect of one destructive command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,18 +98,25 @@ impl Removals {
 }
 
 /// Returns false for the frequent commands that are never reported, so that they fill no record.
-pub(super) fn may_remove(command: &Command) -> bool {
+pub(super) fn may_remove(command: &Command, store: &Store) -> bool {
     match command {
-        Command::Once { command, .. } => may_remove(command),
+        Command::Once { command, .. } => may_remove(command, store),
         Command::Txn(txn) => {
             deleted_range(&txn.success).is_some() || deleted_range(&txn.failure).is_some()
         }
-        Command::Compact { .. }
-        | Command::Revoke { .. }
-        | Command::Deregister { .. }
-        | Command::Auth(_) => true,
+        Command::Revoke { id } => {
+            store.leases.get(*id).is_some_and(|lease| lease.keys.iter().any(|key| !is_of_node(key)))
+        }
+        Command::Deregister { key, .. } => !is_of_node(key),
+        Command::Compact { .. } | Command::Auth(_) => true,
         _ => false,
     }
+}
+
+/// Returns true for a key that one of Quartet's nodes gives up at a switchover or a shutdown.
+fn is_of_node(key: &[u8]) -> bool {
+    NODE_PREFIXES.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+        || split_instance(key).is_some_and(|(service, _)| is_reserved(service))
 }
 
 /// Returns the first range of several keys that `ops` may delete.

@@ -239,3 +239,16 @@ async fn archive_needs_base_only_after_its_pin_is_lost() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_of_quartet_nodes_are_not_reported_as_operations() {
+    let [node, _second, _third] = Box::pin(bootstrap(["a", "b", "c"].map(Node::new))).await;
+    let mut archive = Archive::base(&node).await;
+    for key in ["quartet/replication/main/primary", "quartet/services/broker/b", "app/lock"] {
+        let lease = node.grant(600).await;
+        node.put(&format!("{key}?lease={lease}")).await;
+        delete(&node, &format!("/v1/leases/{lease}")).await;
+        archive.sync(&node).await;
+        assert_eq!(archive.operations().len(), usize::from(key == "app/lock"), "{key}");
+    }
+}
