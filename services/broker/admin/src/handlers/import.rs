@@ -10,6 +10,7 @@ use axum::extract::State;
 use broker_core::Broker;
 use broker_core::handlers::params::{BinaryPayload, ExtendedName};
 use broker_core::partial_restore::import::{self, QueueBatch, TopicBatch};
+use broker_core::partial_restore::state;
 use chassis::extract::{Body, Json, Path};
 use chassis::problem::Problem;
 use chassis::routing::post;
@@ -32,7 +33,8 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// Import archived messages into a topic
 ///
 /// Used by `quartet backup restore-into`. Appends one batch to one partition. The request names an
-/// idempotent producer, so a retry stores nothing twice.
+/// idempotent producer, so a retry stores nothing twice. Other requests restore the settings of Kafka and
+/// the state of consumers.
 #[utoipa::path(post, path = "/v1/topics/{topic}/import", tag = "cluster", operation_id = "import_topic",
     params(("topic" = String, Path, description = "Topic name.")),
     request_body(content = inline(BinaryPayload), content_type = "application/octet-stream",
@@ -46,9 +48,12 @@ async fn into_topic(
     Path(topic): Path<Name>,
     Body(body): Body,
 ) -> Result<Json<MessageImportResponse>, Problem> {
-    let Ok(MessageImport::Topic { partition, producer, sequence, data }) =
-        archive::read(&mut &body[..])
-    else {
+    let request = decode(&body)?;
+    if let MessageImport::TopicState(request) = request {
+        state::into_topic(&broker, &topic, request).await?;
+        return Ok(Json(MessageImportResponse::default()));
+    }
+    let MessageImport::Topic { partition, producer, sequence, data } = request else {
         return Err(malformed());
     };
     if producer.len() > MAX_ID_BYTES || sequence > MAX_PRODUCER_NUMBER {
@@ -65,7 +70,7 @@ async fn into_topic(
 /// Import archived messages into a queue
 ///
 /// Used by `quartet backup restore-into`. Stores one batch atomically. The request has an idempotency
-/// key, so a retry stores nothing twice.
+/// key, so a retry stores nothing twice. Other requests restore the tags and attributes of SQS.
 #[utoipa::path(post, path = "/v1/queues/{queue}/import", tag = "cluster", operation_id = "import_queue",
     params(("queue" = String, Path, description = "Queue name.")),
     request_body(content = inline(BinaryPayload), content_type = "application/octet-stream",
@@ -79,9 +84,12 @@ async fn into_queue(
     Path(ExtendedName(queue)): Path<ExtendedName>,
     Body(body): Body,
 ) -> Result<Json<MessageImportResponse>, Problem> {
-    let Ok(MessageImport::Queue { dedup_prefix, idempotency_key, data }) =
-        archive::read(&mut &body[..])
-    else {
+    let request = decode(&body)?;
+    if let MessageImport::QueueState(request) = request {
+        state::into_queue(&broker, &queue, request).await?;
+        return Ok(Json(MessageImportResponse::default()));
+    }
+    let MessageImport::Queue { dedup_prefix, idempotency_key, data } = request else {
         return Err(malformed());
     };
     if dedup_prefix.len().max(idempotency_key.len()) > MAX_ID_BYTES {
@@ -93,6 +101,10 @@ async fn into_queue(
     }
     let batch = QueueBatch::decode(&data).ok_or_else(malformed)?;
     Ok(Json(import::into_queue(&broker, &queue, &dedup_prefix, idempotency_key, batch).await?))
+}
+
+fn decode(mut body: &[u8]) -> Result<MessageImport, Problem> {
+    archive::read(&mut body).map_err(|_undecodable| malformed())
 }
 
 fn malformed() -> Problem {

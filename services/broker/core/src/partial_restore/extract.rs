@@ -8,12 +8,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use archive::extract::{BATCH_BYTES, BATCH_LEN, Consumer, ExtractWriter, Item};
+use archive::partial::{Detail, SettledMessages};
 use chassis::clock_file::Skew;
 use erased::boxed;
 use kafka::transaction::{Change, Filter};
 use messaging::config::Start;
 use messaging::frame::Record;
 use messaging::ids::{MessageId, Millis};
+use messaging::queue::Queue;
+use messaging::subscription::Subscription;
 use serde::{Deserialize, Serialize};
 
 use crate::broker::Broker;
@@ -54,19 +57,40 @@ pub(crate) struct ExtractedJob {
     pub(crate) record: Record,
 }
 
+/// Further properties of an [`ExtractedJob`]. They follow the batch, where release 0.3.0 ignores them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct JobExtension {
+    /// A redrive can return the message to the source in its dead-letter note.
+    pub(crate) has_source: bool,
+    /// The message is in no group, even if it has a key.
+    pub(crate) is_ungrouped: bool,
+    /// The priority in its dead-letter note, which the encoding of a [`Record`] omits.
+    pub(crate) original_priority: Option<u8>,
+}
+
 /// Groups the messages of a partition or queue into batches.
 struct Batcher<'a, M> {
     writer: &'a mut ExtractWriter,
     partition: u32,
     max_bytes: usize,
     messages: Vec<M>,
+    /// One for each message of a queue.
+    extensions: Vec<JobExtension>,
     bytes: usize,
     body_bytes: u64,
 }
 
 impl<'a, M: Serialize> Batcher<'a, M> {
     const fn new(writer: &'a mut ExtractWriter, partition: u32, max_bytes: usize) -> Self {
-        Self { writer, partition, max_bytes, messages: Vec::new(), bytes: 0, body_bytes: 0 }
+        Self {
+            writer,
+            partition,
+            max_bytes,
+            messages: Vec::new(),
+            extensions: Vec::new(),
+            bytes: 0,
+            body_bytes: 0,
+        }
     }
 
     fn push(&mut self, message: M, body_len: usize) -> ExtractResult {
@@ -88,9 +112,10 @@ impl<'a, M: Serialize> Batcher<'a, M> {
             partition: self.partition,
             count: self.messages.len() as u64,
             body_bytes: self.body_bytes,
-            data: postcard::to_extend(&self.messages, Vec::new())?.into(),
+            data: postcard::to_extend(&(&self.messages, &self.extensions), Vec::new())?.into(),
         })?;
         self.messages.clear();
+        self.extensions.clear();
         self.bytes = 0;
         self.body_bytes = 0;
         Ok(())
@@ -127,18 +152,55 @@ pub async fn queue(
             let due_ms = extraction.skew.to_wall(stored.due_ms);
             let body_len = record.body.len();
             dead_letters += u64::from(record.envelope.dead_letter.is_some());
+            let extension = JobExtension {
+                has_source: stored.source.is_some(),
+                is_ungrouped: stored.group.is_none(),
+                original_priority: record
+                    .envelope
+                    .dead_letter
+                    .as_ref()
+                    .and_then(|note| note.priority),
+            };
             let job = ExtractedJob { id, priority: stored.priority, due_ms, ttl_ms, record };
             batcher.push(job, body_len)?;
+            batcher.extensions.push(extension);
             next = MessageId(id.0 + 1);
         }
     }
     batcher.flush()?;
     if dead_letters > 0 {
         writer.write(&Item::Warning(format!(
-            "a redrive of the restored dead letters ({dead_letters}) must name its destination"
+            "a redrive of the restored dead letters ({dead_letters}) must name its destination, unless \
+             their source exists during the restore and all brokers run 0.4.0 or later"
         )))?;
     }
+    for warning in group.local(|machine: &mut QueueMachine| omitted_state(&machine.state)).await? {
+        writer.write(&Item::Warning(warning))?;
+    }
     Ok(())
+}
+
+/// Describes the delivery state of a queue, which a restore omits.
+fn omitted_state(queue: &Queue) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let messages = queue.messages_from(MessageId(0));
+    let delivered = messages.filter(|(id, _)| queue.dispatcher().attempts(id.0) > 0).count();
+    if delivered > 0 {
+        warnings.push(format!(
+            "the messages that were in flight or had failed ({delivered}) are ready, and their delivery \
+             counts start again"
+        ));
+    }
+    let blocked = queue.blocked_dead_letters();
+    if blocked > 0 {
+        warnings.push(format!(
+            "the dead letters that their destination had refused ({blocked}) are ready messages"
+        ));
+    }
+    if queue.task().is_some() {
+        warnings.push("the running redrive task is not restored; start it again".to_owned());
+    }
+    warnings
 }
 
 /// Writes the committed messages of a topic, and the positions of its consumers.
@@ -149,7 +211,7 @@ pub async fn topic(
     writer: &mut ExtractWriter,
 ) -> ExtractResult {
     end_open_transactions(broker).await?;
-    let mut group_offsets = group_offsets(broker, topic).await?;
+    let mut group_offsets = group_offsets(broker, topic, writer).await?;
     // The live topic rejects a batch that exceeds one of these limits.
     let limits = [topic.entry.retention.bytes, topic.settings.max_message_bytes()];
     let max_bytes = limits.into_iter().flatten().map(|limit| limit as usize / 2);
@@ -158,8 +220,9 @@ pub async fn topic(
         let from = ReadPosition::Start(Start::Earliest);
         let mode = ReadMode::Pages(BATCH_LEN);
         let mut reader = broker.topics.reader(&topic.name, Some(partition), &from, mode).await?;
-        let mut positions = subscription_offsets(topic, partition, writer).await?;
-        positions.extend(group_offsets.remove(&partition).unwrap_or_default());
+        let mut positions = group_offsets.remove(&partition).unwrap_or_default();
+        let mut subscriptions = subscriptions(topic, partition, &mut positions, writer).await?;
+        let mut number = 0;
         let mut consumed = vec![0; positions.len()];
         let mut batcher = Batcher::new(writer, partition, max_bytes);
         loop {
@@ -167,6 +230,10 @@ pub async fn topic(
                 for (count, (_, position)) in consumed.iter_mut().zip(&positions) {
                     *count += u64::from(read.message.offset < *position);
                 }
+                for subscription in &mut subscriptions {
+                    subscription.add(read.message.offset, number, batcher.writer)?;
+                }
+                number += 1;
                 let body_len = read.message.record.body.len();
                 batcher.push(read.message.record, body_len)?;
             }
@@ -175,6 +242,9 @@ pub async fn topic(
             }
         }
         batcher.flush()?;
+        for subscription in &mut subscriptions {
+            subscription.flush(writer)?;
+        }
         for ((consumer, _), consumed) in positions.into_iter().zip(consumed) {
             writer.write(&Item::Position { consumer, partition, consumed })?;
         }
@@ -211,35 +281,65 @@ async fn end_open_transactions(broker: &Broker) -> ExtractResult {
     Err("the open Kafka transactions of the restored directory did not end".into())
 }
 
-/// Returns the first unsettled offset of each subscription in a partition.
-async fn subscription_offsets(
+/// Writes the messages that a subscription has settled after its first unsettled one.
+struct SettledWriter {
+    state: Subscription,
+    pending: SettledMessages,
+}
+
+impl SettledWriter {
+    /// `number` counts the extracted messages before the one at `offset`.
+    fn add(&mut self, offset: u64, number: u64, writer: &mut ExtractWriter) -> ExtractResult {
+        if offset >= self.state.floor() && self.state.is_settled(offset) {
+            self.pending.offsets.push(number);
+        }
+        if self.pending.offsets.len() >= BATCH_LEN { self.flush(writer) } else { Ok(()) }
+    }
+
+    fn flush(&mut self, writer: &mut ExtractWriter) -> ExtractResult {
+        if !self.pending.offsets.is_empty() {
+            writer.write(&Item::Detail(Detail::Settled(self.pending.clone())))?;
+            self.pending.offsets.clear();
+        }
+        Ok(())
+    }
+}
+
+/// Reads the subscriptions of a partition, and adds the first unsettled offset of each to `positions`.
+async fn subscriptions(
     topic: &TopicHandle,
     partition: u32,
+    positions: &mut Vec<(Consumer, u64)>,
     writer: &mut ExtractWriter,
-) -> ExtractResult<Vec<(Consumer, u64)>> {
+) -> ExtractResult<Vec<SettledWriter>> {
     let group = topic.partition(partition)?.route.group().ok_or(NOT_RUNNING)?;
-    let mut offsets = Vec::new();
+    let mut subscriptions = Vec::new();
     for (name, subscription) in &topic.subscriptions {
         let id = subscription.entry.id;
-        let read = move |machine: &mut PartitionMachine| {
-            machine.state.subscription(id).map(|state| (state.floor(), state.redriven().len()))
-        };
-        let (floor, redriven) = group.local(read).await?.unwrap_or_default();
+        let read = move |machine: &mut PartitionMachine| machine.state.subscription(id).cloned();
+        let state = group.local(read).await?;
+        let floor = state.as_ref().map_or(0, Subscription::floor);
+        positions.push((Consumer::Subscription(name.to_string()), floor));
+        let Some(state) = state else { continue };
+        let redriven = state.redriven().len();
         if redriven > 0 {
             writer.write(&Item::Warning(format!(
                 "the dead letters that were redriven to subscription `{name}` in partition \
                  {partition} ({redriven}) are not delivered again"
             )))?;
         }
-        offsets.push((Consumer::Subscription(name.to_string()), floor));
+        let pending =
+            SettledMessages { subscription: name.to_string(), partition, offsets: Vec::new() };
+        subscriptions.push(SettledWriter { state, pending });
     }
-    Ok(offsets)
+    Ok(subscriptions)
 }
 
-/// Returns the committed offsets of the consumer groups, by partition.
+/// Returns the committed offsets of the consumer groups by partition, and writes their metadata.
 async fn group_offsets(
     broker: &Broker,
     topic: &TopicHandle,
+    writer: &mut ExtractWriter,
 ) -> ExtractResult<BTreeMap<u32, Vec<(Consumer, u64)>>> {
     let groups = &broker.consumer_groups;
     let mut by_partition = BTreeMap::<u32, Vec<_>>::new();
@@ -252,8 +352,15 @@ async fn group_offsets(
                 if topic_name == topic.name.as_str()
                     && let Ok(offset) = u64::try_from(committed.offset)
                 {
-                    let positions = by_partition.entry(partition.cast_unsigned()).or_default();
+                    let partition = partition.cast_unsigned();
+                    let positions = by_partition.entry(partition).or_default();
                     positions.push((Consumer::Group(name.clone()), offset));
+                    if !committed.metadata.is_empty() {
+                        let metadata = committed.metadata;
+                        let detail =
+                            Detail::OffsetMetadata { group: name.clone(), partition, metadata };
+                        writer.write(&Item::Detail(detail))?;
+                    }
                 }
             }
         }

@@ -6,42 +6,55 @@ use api::broker::CORRELATION_ID;
 use archive::extract::{BATCH_LEN, MessageImportResponse};
 use erased::boxed;
 use messaging::config::Start;
-use messaging::frame::{self, Record, Records};
+use messaging::frame::{self, DeadLetterNote, Record, Records};
 use messaging::ids::{Name, stable_hash};
 use messaging::partition::Producer;
-use messaging::queue::{Outgoing, QueueCommand};
+use messaging::queue::{Outgoing, QueueCommand, Source};
 use serde::de::DeserializeOwned;
 
-use super::extract::ExtractedJob;
+use super::extract::{ExtractedJob, JobExtension};
 use crate::broker::Broker;
 use crate::catalog::configure::confirm_gap;
 use crate::delivery::long_poll::WaitLimit;
+use crate::directory::Directory;
 use crate::error::MessageError;
+use crate::moves::redrive::RedriveTo;
 use crate::queues::send::propose;
 use crate::route::Deduplication;
 use crate::topics::read::{ReadMode, ReadPosition};
+
+/// Keeps the source IDs of restored dead letters apart from those of live messages.
+const RESTORED_ID_BIT: u64 = 1 << 63;
 
 /// A decoded batch for a topic.
 pub struct TopicBatch(Vec<Record>);
 
 /// A decoded batch for a queue.
-pub struct QueueBatch(Vec<ExtractedJob>);
+pub struct QueueBatch {
+    jobs: Vec<ExtractedJob>,
+    /// Empty in a batch of release 0.3.0.
+    extensions: Vec<JobExtension>,
+}
 
-fn decode<M: DeserializeOwned>(data: &[u8]) -> Option<Vec<M>> {
+/// Also returns the bytes after the messages.
+fn decode<M: DeserializeOwned>(data: &[u8]) -> Option<(Vec<M>, &[u8])> {
     // The length precedes the messages, and limits the memory that decoding them takes.
     let (len, _) = postcard::take_from_bytes::<usize>(data).ok()?;
-    if (1..=BATCH_LEN).contains(&len) { postcard::from_bytes(data).ok() } else { None }
+    if (1..=BATCH_LEN).contains(&len) { postcard::take_from_bytes(data).ok() } else { None }
 }
 
 impl TopicBatch {
     pub fn decode(data: &[u8]) -> Option<Self> {
-        decode(data).map(Self)
+        let (records, _rest) = decode(data)?;
+        Some(Self(records))
     }
 }
 
 impl QueueBatch {
     pub fn decode(data: &[u8]) -> Option<Self> {
-        decode(data).map(Self)
+        let (jobs, rest) = decode(data)?;
+        let (extensions, _rest) = decode::<JobExtension>(rest).unwrap_or_default();
+        Some(Self { jobs, extensions })
     }
 }
 
@@ -85,6 +98,23 @@ pub async fn into_topic(
     Ok(response)
 }
 
+/// Finds the source of a dead letter by its name, because the live cluster can have other IDs.
+fn live_source(directory: &Directory, note: &DeadLetterNote, message: u64) -> Option<Source> {
+    match note.source.parse::<RedriveTo>().ok()? {
+        RedriveTo::Queue(name) => {
+            let group = directory.queue(&name).ok()?.id();
+            Some(Source { group: group.0, subscription: 0, message })
+        }
+        RedriveTo::Subscription { topic, name } => {
+            let topic = directory.topic(&topic).ok()?;
+            let (partition, _offset) = note.source_id.split_once(':')?;
+            let group = topic.partition(partition.parse().ok()?).ok()?.id();
+            let subscription = topic.subscription(&name).ok()?.entry.id;
+            Some(Source::from_subscription(group.0, subscription, 0, message))
+        }
+    }
+}
+
 /// Sends a batch to a queue.
 #[boxed]
 pub async fn into_queue(
@@ -92,16 +122,27 @@ pub async fn into_queue(
     queue: &Name,
     dedup_prefix: &str,
     idempotency_key: String,
-    QueueBatch(jobs): QueueBatch,
+    batch: QueueBatch,
 ) -> Result<MessageImportResponse, MessageError> {
-    let queue = broker.node.current_directory().await?.queue(queue)?;
+    let QueueBatch { jobs, extensions } = batch;
+    let mut extensions = extensions.into_iter();
+    let directory = broker.node.current_directory().await?;
+    let queue = directory.queue(queue)?;
     let start = broker.node.clock.now();
     let now_ms = broker.node.now_ms();
     let mut records = Records::with_capacity(0);
     let mut messages = Vec::with_capacity(jobs.len());
     for ExtractedJob { id, priority, due_ms, ttl_ms, record } in jobs {
-        let Record { envelope, body } = record;
+        let Record { mut envelope, body } = record;
         let hash = |text: &str| stable_hash(text.as_bytes());
+        let extension = extensions.next().unwrap_or_default();
+        let mut source = None;
+        if let Some(note) = &mut envelope.dead_letter {
+            note.priority = extension.original_priority;
+            // A queue deduplicates a dead letter by its source instead of its deduplication ID.
+            let source_id = hash(dedup_prefix).wrapping_add(id.0) | RESTORED_ID_BIT;
+            source = live_source(&directory, note, source_id).filter(|_| extension.has_source);
+        }
         records.push(&envelope, &body);
         messages.push(Outgoing {
             size: *records.sizes.last().expect("a record was just pushed"),
@@ -109,10 +150,9 @@ pub async fn into_queue(
             delay_ms: Some(broker.node.skew().to_service(due_ms).saturating_sub(now_ms)),
             ttl_ms,
             dedup_id: Some(format!("{dedup_prefix}{}", id.0)),
-            group: envelope.key.as_deref().map(hash),
-            // The archived source is a group ID, which another cluster can use for another queue.
-            source: None,
-            dead_lettered: false,
+            group: envelope.key.as_deref().filter(|_| !extension.is_ungrouped).map(hash),
+            source,
+            dead_lettered: source.is_some(),
             correlation: envelope.attribute(CORRELATION_ID).map(hash),
         });
     }

@@ -60,7 +60,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"subjects": ["orders.>"]}))]
-struct CaptureSettings {
+pub(super) struct CaptureSettings {
     /// 1 to 64 patterns of live subjects. `*` matches one token, and a final `>` one or more.
     subjects: Vec<String>,
     /// Responds to a request with `{"stream": NAME, "seq": N}` once its message is stored. Turn it
@@ -75,7 +75,7 @@ const fn acknowledges_by_default() -> bool {
 }
 
 impl CaptureSettings {
-    fn of(capture: &Capture) -> Self {
+    pub(super) fn of(capture: &Capture) -> Self {
         Self { subjects: capture.patterns.clone(), acknowledge: capture.acknowledge }
     }
 
