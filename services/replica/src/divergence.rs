@@ -265,7 +265,7 @@ impl DivergenceChecker {
     }
 
     fn evaluate(&self, reports: &DigestReports) -> Finding {
-        let is_member = !self.replica.shared.config.replication.follows();
+        let is_member = self.members.roster().is_voter();
         let others: Vec<_> = reports.others.iter().map(|(_, report)| *report).collect();
         assess(reports.own, is_member, &others, self.members.others() + usize::from(is_member))
     }
@@ -322,7 +322,7 @@ impl DivergenceChecker {
         let deadline = self.replica.shared.clock.now() + STEP_TIMEOUT;
         for member in successors {
             let name = self.members.name(*member);
-            match promotion.switch_over(Some(name), deadline).await {
+            match promotion.switch_over(Some(&name), deadline).await {
                 Ok(_) => return,
                 Err(error) => {
                     tracing::warn!(to = name, %error, "switchover before the rebuild failed")
@@ -338,10 +338,9 @@ impl DivergenceChecker {
         let log_pin = shared.pins.pin(min_head.index());
         let group = self.members.group.clone();
         let node = shared.node.clone();
-        let request =
-            FetchRequest { group, node, source: self.members.name(source).to_owned(), min_head };
-        let url = self.members.peer_url(source);
-        let installed = fetch(url, request, &self.snapshots, &self.connector).await?;
+        let source = self.members.entry(source).ok_or(PeerError::Closed)?;
+        let request = FetchRequest { group, node, source: source.name, min_head };
+        let installed = fetch(&source.peer_url, request, &self.snapshots, &self.connector).await?;
         if let Err(error) = self.check_history(&installed).await {
             self.generations.discard(installed);
             return Err(error);
@@ -381,7 +380,7 @@ impl DivergenceChecker {
             Ok(_) => Err("the node sent an unexpected reply".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        to_verified_node(self.members.name(member), result)
+        to_verified_node(&self.members.name(member), result)
     }
 
     /// Compares the members' digests at the commit index. With `count`, each also scans its

@@ -23,6 +23,7 @@
 //! - `blocking_write`: the writes that wait in the driver until a key has something for them.
 //! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
 //! - `recent_reads`: the time of the last read of each key, for eviction. `stamp_history` gives its age.
+//! - `membership`: the members of the group and their addresses.
 //! - `features`: negotiates new formats with the other nodes during a rolling upgrade.
 //! - `store`, `log`: the key-value state and the replication log.
 //! - `config_facade`: the released [`Config`], which [`start()`] converts into the settings.
@@ -59,6 +60,7 @@ mod groups;
 mod handlers;
 mod key_watchers;
 mod log;
+mod membership;
 mod migration;
 mod peer;
 mod pubsub;
@@ -142,7 +144,8 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let tasks = context.tasks.clone();
     let trust = Arc::clone(&context.peer_trust);
     let redis_addresses = redis::advertised_addresses(&context)?;
-    let process = peer::Process::new(&context.config, &redis_addresses);
+    let own = membership::own_member(&context);
+    let process = peer::Process::new(&context.config, &own, &redis_addresses);
     let connector = PeerConnector { tasks, stop: context.stop.clone(), trust, process };
     // Set before `prepare` narrows the member list, so that old members can still connect and learn
     // that they are fenced.
@@ -150,18 +153,16 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     context.members.set(move |is| hosts.iter().any(|host| is(host)));
     let mut dir = data_dir::prepare(&mut context, &connector).await?;
     let config = Arc::clone(&context.config);
-    let node = context.node.clone();
     let clock = context.clock.clone();
     let bus = Bus::new(config.redis.event_flags(), &context.metrics);
-    let open = move || driver::open(config, node, clock, bus, &mut dir).map(|opened| (opened, dir));
+    let open = move || driver::open(config, &own, clock, bus, &mut dir).map(|opened| (opened, dir));
     let ((driver, handle), dir) = blocking::run("open_data_dir", open).await?;
     let generations = driver.generations.clone();
     let was_primary = handle.was_primary;
-    let members = Members::new(&context.config.replication, &context.node, connector.clone())?;
-    let members = members.with_profile(handle.view.clone(), driver.features.clone());
+    let members = connect_members(&context, &driver, &handle, connector.clone());
     let (replica, lease_task) = assemble(&context, &driver, handle, &members)?;
-    let Shared { view, inbox, survey, .. } = &*replica.shared;
-    let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);
+    let Shared { view, survey, .. } = &*replica.shared;
+    let survey_task = SurveyTask::new(&context, survey.clone(), dir, was_primary);
     let reporting = survey.clone().report_health(context.health.clone(), context.stop.clone());
     context.tasks.spawn_essential("report_health", reporting);
     record_time(&context, replica.shared.time.clone());
@@ -205,6 +206,16 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     })
 }
 
+fn connect_members(
+    context: &Context<Settings>,
+    driver: &Driver,
+    handle: &DriverHandle,
+    connector: PeerConnector,
+) -> Members {
+    Members::new(&context.config.replication, &context.node, driver.membership.clone(), connector)
+        .with_profile(handle.view.clone(), driver.features.clone())
+}
+
 /// Starts the tasks that replicate from the primary and that repair a diverged state.
 fn spawn_replication(
     context: &Context<Settings>,
@@ -245,8 +256,14 @@ fn assemble(
     let forward = Forwarder::new(&context.node, &context.config.replication, &context.trust)?;
     let copies = CopyTracker::default();
     let features = driver.features.clone();
-    let survey =
-        Survey::new(context, members.clone(), view.clone(), copies.clone(), features.clone());
+    let survey = Survey::new(
+        context,
+        members.clone(),
+        inbox.clone(),
+        view.clone(),
+        copies.clone(),
+        features,
+    );
     let groups = Groups::new(context)?;
     let metrics = Metrics::new(&context.metrics);
     let clock = context.clock.clone();
@@ -254,7 +271,8 @@ fn assemble(
     let disk = DiskHealth { progress: context.progress().clone(), space: driver.disk.clone() };
     let promotion =
         Promotion::new(members.clone(), inbox.clone(), view.clone(), clock, promotions, disk);
-    let (lease_task, lease) = LeaseTask::configured(context, &promotion, &view, &status)?.unzip();
+    let (lease_task, lease) =
+        LeaseTask::configured(context, &promotion, &driver.membership, &view, &status)?.unzip();
     let retention_bytes = context.config.store.log_retention_bytes;
     let feeds = FeedDispatcher::new(driver.log.clone(), retention_bytes, &context.metrics);
     let replica = ReplicaHandle {
@@ -277,7 +295,8 @@ fn assemble(
             key_watchers: driver.key_watchers.clone(),
             lag_history,
             copies,
-            features,
+            features: driver.features.clone(),
+            membership: driver.membership.clone(),
             feeds,
             bus: Arc::clone(&driver.bus),
             forward,

@@ -91,7 +91,9 @@ pub(crate) enum RoleState {
         check_round: u64,
         /// The newest entry whose client waits for replicas.
         awaited_index: Index,
+        /// The other voters.
         replicas: Arc<Vec<(MemberId, Progress)>>,
+        learners: Vec<(MemberId, Progress)>,
     },
     Replica {
         /// Name of the primary, once a handshake has revealed it.
@@ -359,6 +361,13 @@ impl View {
             *other != member && progress.connected && progress.confirmed.is_some()
         };
         replicas.iter().filter(acknowledges).count() < replicas.len().div_ceil(2)
+    }
+
+    /// Returns the last index that a voter has reported to this primary as durable.
+    pub(crate) fn durable_on(&self, member: MemberId) -> Option<Index> {
+        let RoleState::Primary { replicas, .. } = &self.role_state else { return None };
+        let (_, progress) = replicas.iter().find(|(id, _)| *id == member)?;
+        Some(progress.confirmed?.durable)
     }
 
     /// Returns the indexes that each replica has acknowledged.

@@ -15,6 +15,7 @@ use chassis::scrub::ScrubSettings;
 use chassis::{ServiceSettings, StartError};
 use replication::slots::GroupTag;
 use serde::{Deserialize, Serialize};
+use storage::data_dir::Manifest;
 
 pub(crate) use self::eviction_policy::EvictionPolicy;
 use self::redis::RedisSettings;
@@ -24,6 +25,8 @@ pub(crate) use self::redis_address::{RedisAddress, RedisAddresses};
 pub(crate) const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest lease that a coordinator, or an etcd with default timing, grants.
 const LEASE_TTL_MIN_SECONDS: u64 = 2;
+/// The attribute of the manifest with the logged member list, which supersedes `replication.members`.
+pub(crate) const MEMBER_LIST_ATTRIBUTE: &str = "member_list";
 
 /// Settings of a replica node. Every field has a default, so an empty file runs a single node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -62,7 +65,8 @@ pub(crate) struct Replication {
     /// Role of this node. With `failover = "manual"`, `primary` only makes the node campaign if it
     /// finds no primary at startup, as in a new group. With `lease` it has no effect.
     pub role: Role,
-    /// Every node of the group, this one included. Empty: this node alone.
+    /// Every node of the group, this one included, until the log has a member list. Empty: this
+    /// node alone.
     pub members: Vec<Member>,
     /// Replicate from this member as a non-member follower, which counts toward no ack level and
     /// which the members need not list. `members` then lists the group without this node.
@@ -273,19 +277,12 @@ impl Replication {
         !self.follow.is_empty()
     }
 
-    /// Returns the members from which `node` may replicate.
-    pub(crate) fn sources(&self, node: &str) -> Vec<Member> {
-        let mut others = self.others(node);
-        others.retain(|member| !self.follows() || member.name == self.follow);
-        others
-    }
-
     /// Returns whether this node can ever replicate from another one.
     pub(crate) fn may_follow(&self) -> bool {
         self.elects() || self.role == Role::Replica
     }
 
-    /// The members other than `node`, in the order of the file.
+    /// The configured members other than `node`, in the order of the file.
     pub(crate) fn others(&self, node: &str) -> Vec<Member> {
         self.members.iter().filter(|member| member.name != node).cloned().collect()
     }
@@ -301,17 +298,17 @@ impl Settings {
         coordinator
     }
 
+    fn has_logged_members(&self) -> bool {
+        let manifest = Manifest::load(&self.base.data_dir).ok().flatten();
+        manifest.is_some_and(|manifest| manifest.attributes.contains_key(MEMBER_LIST_ATTRIBUTE))
+    }
+
     fn validate_lease(&self) -> Result<(), String> {
-        let Replication { members, lease_ttl_seconds, heartbeat_ms, .. } = &self.replication;
+        let Replication { lease_ttl_seconds, heartbeat_ms, .. } = &self.replication;
         let endpoints = self.lease_coordinator().endpoints;
         if endpoints.is_empty() {
             return Err("replication.failover = \"lease\" requires a coordinator; set coordinator.endpoints \
              or replication.coordinator to its URLs, such as [\"http://127.0.0.1:2379\"]"
-                .to_owned());
-        }
-        if members.len() < 3 {
-            return Err("replication.failover = \"lease\" requires at least three [[replication.members]] so \
-             that a majority survives a failure; add members, or use \"manual\" or \"static\""
                 .to_owned());
         }
         if !(LEASE_TTL_MIN_SECONDS..=300).contains(lease_ttl_seconds) {
@@ -334,7 +331,7 @@ impl Settings {
 
 /// Checks that both the HTTP client and the peer connector, which parse URLs differently, accept
 /// `url`. The error continues a sentence about it.
-fn check_base_url(url: &str) -> Result<(), String> {
+pub(crate) fn check_base_url(url: &str) -> Result<(), String> {
     const REMEDY: &str = "use http://host:port or https://host:port";
     api::address::check_url(url).map_err(|cause| format!("is invalid ({cause}); {REMEDY}"))?;
     let client = |url| client::http::Client::new(client::http::Config::default(), [url]);
@@ -401,7 +398,16 @@ impl ServiceSettings for Settings {
     fn warnings(&self) -> Vec<String> {
         let members = self.replication.members.iter();
         let urls: Vec<_> = members.map(|member| member.url.as_str()).collect();
-        chassis::config::peer_url_warnings("replication.members", &urls)
+        let mut warnings = chassis::config::peer_url_warnings("replication.members", &urls);
+        let has_lease = self.replication.failover == Failover::Lease && !self.replication.follows();
+        if has_lease && urls.len() < 3 && !self.has_logged_members() {
+            warnings.push(
+                "replication.failover = \"lease\" survives a failure only with at least three \
+                 members; add members with `quartet replica member add`"
+                    .to_owned(),
+            );
+        }
+        warnings
     }
 
     fn browser_rules(&self) -> chassis::browser::Rules {
@@ -475,7 +481,11 @@ impl ServiceSettings for Settings {
         if self.replication.follows() {
             return self.validate_follower();
         }
-        if *role == Role::Replica && members.is_empty() {
+        if *role == Role::Replica
+            && members.is_empty()
+            && !self.base.force_new_cluster
+            && !self.has_logged_members()
+        {
             return Err(
                 "replication.role = \"replica\" requires [[replication.members]] with at least \
                  this node and the primary, each with name, url and peer_url"
@@ -711,10 +721,10 @@ mod tests {
             |config| config.replication.coordinator = vec!["127.0.0.1:2379".into()],
             "http://host",
         );
-        assert_error(
-            |config| config.replication.members.truncate(2),
-            "three [[replication.members]]",
-        );
+        let mut pair = lease();
+        pair.replication.members.truncate(2);
+        assert_eq!(pair.validate(), Ok(()));
+        assert!(pair.warnings().concat().contains("at least three members"));
         assert_error(|config| config.replication.lease_ttl_seconds = 1, "between 2");
         assert_error(|config| config.replication.heartbeat_ms = 600, "a quarter");
     }

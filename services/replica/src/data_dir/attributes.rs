@@ -9,11 +9,13 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use erased::InsertEach as _;
+use replication::members::MemberList;
 use storage::data_dir::Manifest;
 
 use super::DataDir;
-use crate::config::Replication;
+use crate::config::{MEMBER_LIST_ATTRIBUTE, Replication};
 use crate::features::MemberLevels;
+use crate::membership::Addresses;
 
 /// The name of the replication group.
 const GROUP: &str = "group";
@@ -35,6 +37,8 @@ const REPLACES: &str = "replaces";
 const FENCED_BY: &str = "fenced_by";
 /// The last known feature level of the other members, as a JSON object.
 const MEMBER_LEVELS: &str = "member_levels";
+/// The [`Addresses`] of the members, as a JSON object.
+const ADDRESSES: &str = "addresses";
 
 /// Value of [`LOG_CREATED`] for a log that must catch up before it counts in an election.
 const UNVERIFIED: &str = "unverified";
@@ -47,6 +51,8 @@ pub(crate) fn recorded_group(manifest: &Manifest) -> Option<&str> {
 impl DataDir {
     /// Records the group, the source of a follower, and the addresses of the members.
     pub(super) fn record_replication(&mut self, replication: &Replication) {
+        // They default to the peer URLs of the previous start.
+        self.record_addresses(&self.addresses());
         self.set(GROUP, replication.group.clone());
         if replication.follows() {
             self.set(FOLLOW, replication.follow.clone());
@@ -67,6 +73,36 @@ impl DataDir {
     /// Returns the peer URL of each member at the last start.
     pub(super) fn recorded_peer_urls(&self) -> Option<BTreeMap<String, String>> {
         serde_json::from_str(self.get(PEER_URLS)?).ok()
+    }
+
+    /// Returns the newest committed list that the node has recorded. Its log may have a newer one.
+    pub(crate) fn member_list(&self) -> Option<MemberList> {
+        serde_json::from_str(self.get(MEMBER_LIST_ATTRIBUTE)?).ok()
+    }
+
+    pub(crate) fn record_member_list(&mut self, list: &MemberList) {
+        self.set(MEMBER_LIST_ATTRIBUTE, serde_json::json!(list).to_string());
+        self.confirm_members();
+    }
+
+    /// Makes `replication.members` apply again.
+    pub(super) fn forget_members(&mut self) {
+        self.remove(MEMBER_LIST_ATTRIBUTE);
+        self.record_addresses(&Addresses::default());
+        self.confirm_members();
+    }
+
+    /// Releases before 0.4.0 record only the configured addresses.
+    pub(crate) fn addresses(&self) -> Addresses {
+        let recorded = self.get(ADDRESSES).and_then(|json| serde_json::from_str(json).ok());
+        recorded.unwrap_or_else(|| Addresses {
+            announced: self.recorded_peer_urls().unwrap_or_default(),
+            moves: BTreeMap::new(),
+        })
+    }
+
+    pub(crate) fn record_addresses(&mut self, addresses: &Addresses) {
+        self.set(ADDRESSES, serde_json::json!(addresses).to_string());
     }
 
     /// Returns `None` if only releases before 0.3.0 have used the directory, or none has.

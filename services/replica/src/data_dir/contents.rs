@@ -78,7 +78,7 @@ pub(super) fn check(
         return Err(DirectoryError::Sharded { dir });
     }
     let Some(recorded) = data_dir.manifest.cluster.clone() else { return Ok(()) };
-    let can_resync = replication.may_follow() && !replication.others(&config.base.node).is_empty();
+    let can_resync = replication.may_follow() && !data_dir.is_alone(config);
     let found = match contents.history.map(|history| history.to_string()) {
         Some(history) if history != recorded => format!("cluster {history}"),
         None if contents.is_empty() && !can_resync => "no data".to_owned(),

@@ -12,19 +12,21 @@ use std::sync::Arc;
 use chassis::{Context, StartError};
 use erased::SortErased as _;
 use futures_util::StreamExt as _;
+use replication::members::{MemberList, MemberLog};
 use replication::{Epoch, Hash, Head, Index, Position};
 
 use super::recovery::{Survivor, open_survivor, reset_durably};
 use super::{DataDir, DirectoryError, list, membership};
 use crate::blocking;
-use crate::config::{Failover, Member, Replication, Role, Settings};
+use crate::config::{Failover, Member, Role, Settings};
 use crate::log::{self, Log};
+use crate::membership::{Membership, configured_list};
 use crate::peer::PeerConnector;
 use crate::peer::report::{Reply, query_all};
 use crate::peer::rpc::Members;
-use crate::store::ancestors;
 use crate::store::apply::BATCH_MAX;
 use crate::store::engine::{Applied, DecodedEntry, Engine, EngineError};
+use crate::store::{ancestors, member_list};
 
 /// Lower bound on the distance to the highest epoch that the survivor knows. The lost members may
 /// have started later epochs.
@@ -84,14 +86,17 @@ async fn check_group_is_lost(
     connector: &PeerConnector,
 ) -> Result<(), StartError> {
     let node = &config.base.node;
-    let replication =
-        Replication { members: old_members(dir, config), ..config.replication.clone() };
-    let members = Members::new(&replication, node, connector.clone())?;
+    let old = dir.member_list().unwrap_or_else(|| configured_list(&old_members(dir, config)));
+    let voters = MemberList { version: old.version, members: old.voters().cloned().collect() };
+    let voter_count = voters.members.len();
+    // This node counts toward a majority too, unless it is a follower or a learner.
+    let is_voter = voters.find(node).is_some();
+    // The source of a follower need not be a voter.
+    let replication = single_node(config).replication;
+    let old_group = Membership::new(&replication, node, MemberLog::new(voters), dir.addresses());
+    let members = Members::new(&replication, node, old_group, connector.clone());
     let mut others = survey_old_group(dir, &members).await?;
-    // This node counts toward a majority too, unless it is a follower.
-    let is_member = replication.members.iter().any(|member| member.name == *node);
-    let available_count = others.available.len() + usize::from(is_member);
-    let is_majority = available_count > replication.members.len() / 2;
+    let is_majority = others.available.len() + usize::from(is_voter) > voter_count / 2;
     if !others.available.is_empty() && (is_majority || others.has_working_primary) {
         others.available.sort_erased();
         return Err(DirectoryError::MajorityAvailable { members: list(&others.available) }.into());
@@ -117,7 +122,7 @@ async fn survey_old_group(
     let mut others = OtherMembers::default();
     let mut replies = query_all(members);
     while let Some((member, reply)) = replies.next().await {
-        let name = members.name(member).to_owned();
+        let name = member.name;
         let report = match reply {
             Reply::Report(report) => report,
             // Its log is unknown, so the safe assumption is that it can vote.
@@ -197,12 +202,13 @@ fn start_new_history(
     epochs.push(position);
     let head = Head { position, hash: history };
     engine.loaded(Applied { head, history: Some(history), epochs }).map_err(engine_error)?;
+    member_list::remove(&engine).map_err(engine_error)?;
     record_ancestors(&engine, &dir).map_err(engine_error)?;
     restart_log(&log, position)?;
 
     dir.record_config(&single_node(config));
     dir.set_history(history.to_string());
-    dir.confirm_members();
+    dir.forget_members();
     dir.clear_fence();
     dir.mark_forced(&membership::configured(config));
     dir.store().map_err(StartError::from_error)?;

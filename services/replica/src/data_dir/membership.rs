@@ -1,4 +1,4 @@
-//! Permitted changes of the member list between two starts.
+//! Permitted changes of `replication.members` between two starts, while the log has no member list.
 //!
 //! The list changes by one member at a time, as in Raft's single-server changes: every majority of
 //! the old list then intersects every majority of the new one. The next change waits until the group
@@ -21,7 +21,7 @@ pub(super) fn check(data_dir: &DataDir, config: &Settings) -> Result<(), Directo
     let dir = data_dir.path.clone();
     let recorded = &data_dir.manifest.members;
     let configured = configured(config);
-    if config.replication.follows() {
+    if config.replication.follows() || data_dir.member_list().is_some() {
         return Ok(());
     }
     if config.replication.members.is_empty() && recorded.len() > 1 {
@@ -60,6 +60,12 @@ pub(super) fn begin_change(
     if config.replication.follows() {
         data_dir.confirm_members();
         return Ok(!was_follower);
+    }
+    if data_dir.member_list().is_some() {
+        if was_follower {
+            data_dir.mark_unverified();
+        }
+        return Ok(was_follower);
     }
     if configured == recorded && !was_follower {
         return Ok(false);

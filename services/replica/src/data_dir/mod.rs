@@ -22,6 +22,7 @@ use storage::data_dir::{DataDirError, Manifest};
 
 use crate::config::Settings;
 use crate::features::{ElementMarker, FeatureGate, FeatureLevel, MemberLevels};
+use crate::membership::Roster;
 
 pub(crate) use attributes::recorded_group;
 pub(crate) use contents::Contents;
@@ -112,8 +113,7 @@ impl DataDir {
         if let Some(history) = contents.history {
             self.manifest.cluster = Some(history.to_string());
         }
-        let is_alone = config.replication.others(&config.base.node).is_empty();
-        let is_unverified = !is_alone && !contents.is_empty() && self.is_unverified();
+        let is_unverified = !self.is_alone(config) && !contents.is_empty() && self.is_unverified();
         if is_unverified {
             tracing::warn!(
                 "the data directory is a copy, has lost writes or is new to this group; the node \
@@ -132,6 +132,15 @@ impl DataDir {
         Ok(is_unverified)
     }
 
+    /// Returns whether the group has no other voter, as far as the manifest shows.
+    pub(crate) fn is_alone(&self, config: &Settings) -> bool {
+        let node = &config.base.node;
+        match self.member_list() {
+            Some(list) => list.voters().all(|voter| voter.name == *node),
+            None => config.replication.others(node).is_empty(),
+        }
+    }
+
     fn record_config(&mut self, config: &Settings) {
         self.manifest.members = membership::configured(config);
         self.manifest.parts = PARTS.map(str::to_owned).into();
@@ -139,9 +148,8 @@ impl DataDir {
     }
 
     /// Returns a gate with the members' levels as this node last knew them.
-    pub(crate) fn feature_gate(&self, config: &Settings) -> FeatureGate {
-        let others = config.replication.others(&config.base.node);
-        let names = others.into_iter().map(|member| member.name).collect();
+    pub(crate) fn feature_gate(&self, roster: &Roster) -> FeatureGate {
+        let names = roster.contacts().map(|member| member.name.clone()).collect();
         FeatureGate::new(self.marker.clone(), names, &self.member_levels().unwrap_or_default())
     }
 

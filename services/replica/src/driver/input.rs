@@ -11,7 +11,7 @@ use replication::{Head, Index, MemberId};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::{EvictionRequest, PauseRequest, RoleChange, SlotCommand};
+use super::{EvictionRequest, MemberInput, PauseRequest, RoleChange, SlotCommand};
 use crate::blocking_write::BlockingWrite;
 use crate::log::pins::LogPin;
 use crate::store::engine::Engine;
@@ -54,6 +54,8 @@ pub(crate) enum Input {
     UnreadableLog { through: Index },
     /// Requests a role change at the end of the iteration.
     Role(RoleChange),
+    /// Concerns the member list.
+    Members(MemberInput),
 }
 
 /// A request for a log entry. Proposals that arrive during a WAL write form one batch, with one WAL

@@ -33,6 +33,7 @@ const LIVE_BYTES_PER_PERIOD: u64 = 32 * 1024 * 1024;
 const CHECKPOINT_PERIODS_MAX: u64 = 30;
 
 /// Intervals in ticks.
+const CATCH_UP_ROUND: u64 = 5;
 const EVERY_SECOND: u64 = 10;
 const EVERY_TEN_SECONDS: u64 = 100;
 
@@ -135,6 +136,9 @@ impl Driver {
         let is_expiry_announced = self.bus.local.event_flags().selects(EventClass::Expired);
         if is_expiry_announced || self.maintenance.ticks.is_multiple_of(EVERY_SECOND) {
             self.scan_expired();
+        }
+        if self.maintenance.ticks.is_multiple_of(CATCH_UP_ROUND) {
+            self.maintain_members();
         }
         self.hint_commit_after_edits()?;
         if self.maintenance.ticks.is_multiple_of(EVERY_SECOND) {
@@ -245,7 +249,7 @@ impl Driver {
         let since = head.index().0.saturating_sub(self.maintenance.digest_at.0);
         // The previous digest entry alone does not justify another.
         let enough = since >= DIGEST_ENTRIES || (due && since > 1);
-        if enough && self.may_log_digest() {
+        if enough && self.may_log_maintenance() {
             let digest = Command::Digest { at: head.index(), root };
             if let Ok(position) = self.append_command(digest) {
                 self.maintenance.digest_at = position.index;
@@ -253,7 +257,8 @@ impl Driver {
         }
     }
 
-    fn may_log_digest(&mut self) -> bool {
+    /// Returns whether the primary may append an entry that changes no key of a user.
+    pub(super) fn may_log_maintenance(&mut self) -> bool {
         // A switchover waits for the successor to have every entry, so append nothing.
         let switchover = self.roles.is_switching_over();
         let is_healthy = self.quarantine.is_none() && !self.is_unrecoverable;

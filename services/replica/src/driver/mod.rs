@@ -18,6 +18,7 @@ mod eviction;
 mod full_disk;
 mod input;
 mod maintenance;
+mod members;
 mod messages;
 mod misses;
 mod open;
@@ -63,6 +64,7 @@ use crate::log::growth_file::StoredPoint;
 use crate::log::pins::{LogPin, LogPins};
 use crate::log::tail_cache::TailCache;
 use crate::log::{self, GROUP, Log};
+use crate::membership::Membership;
 use crate::pubsub::Bus;
 use crate::recent_reads::RecentReads;
 use crate::store::apply::{
@@ -82,6 +84,7 @@ use self::disk_space::Reclamation;
 pub(crate) use self::eviction::EvictionRequest;
 pub(crate) use self::input::{Connection, Input, JoinContext, Proposal, StreamSession};
 use self::maintenance::Maintenance;
+pub(crate) use self::members::{ChangeState, MemberChange, MemberInput};
 pub(crate) use self::open::{DriverHandle, open};
 use self::pause::Pause;
 pub(crate) use self::pause::{PauseRequest, PauseStatus, PausedWrites};
@@ -148,6 +151,8 @@ pub(crate) struct Driver {
     pub(crate) bus: Arc<Bus>,
     messages: messages::PendingMessages,
     slots: Option<SlotTables>,
+    members: members::MemberState,
+    pub(crate) membership: Membership,
     pub(crate) tail_cache: TailCache,
     pub(crate) key_watchers: KeyWatchers,
     engine: Arc<dyn Engine>,
@@ -292,6 +297,7 @@ impl Driver {
         }
         self.end_waits();
         self.execute_effects(stop).await?;
+        self.commit_members();
         self.change_roles(stop).await?;
         // Publish before applying: the engine must not get ahead of the latest view.
         self.publish();
@@ -395,6 +401,7 @@ impl Driver {
                 return self.handle_rebuilt(*installed, log_pin);
             }
             Input::UnreadableLog { through } => return self.compact_unreadable(through),
+            Input::Members(input) => self.handle_member_input(input),
             Input::Role(change) => self.roles.changes.push(change),
         }
         Ok(())
@@ -473,7 +480,7 @@ impl Driver {
                 self.logged = last;
                 self.truncate_tail(last.index());
             }
-            // `send_apply_batch` reads the commit index after every iteration.
+            // `commit_members` and `send_apply_batch` read the commit index after every iteration.
             Effect::Commit { .. } => (),
             Effect::Acked { ticket, acked_by } => {
                 self.as_primary.queue_reply(ticket, AckOutcome::By(acked_by))
@@ -508,6 +515,7 @@ impl Driver {
         self.pause.cancel();
         self.tail.truncate(last);
         self.messages.truncate(last);
+        self.truncate_members(last);
         if let Some(slots) = &mut self.slots {
             slots.truncate(last);
         }
@@ -520,6 +528,7 @@ impl Driver {
         if let Some(slots) = &mut self.slots {
             slots.record(&decoded);
         }
+        self.record_members(&decoded);
         self.mark_elements_of(&decoded);
         self.push_to_tail(decoded, entry.command.len());
         Ok(())

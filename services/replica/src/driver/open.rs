@@ -6,11 +6,13 @@ use chassis::StartError;
 use chassis::clock::Clock;
 use chassis::clock_file::ClockFile;
 use consensus::HardState;
+use replication::members::MemberList;
 use replication::{Index, Primary, Replica};
 use tokio::sync::{mpsc, watch};
 
 use super::edits::EditState;
 use super::maintenance::Maintenance;
+use super::members::MemberState;
 use super::misses::Misses;
 use super::primary::PrimaryState;
 use super::read_time::ReadTime;
@@ -18,7 +20,7 @@ use super::retention::LogGrowth;
 use super::slots::{SlotTables, owned_slots};
 use super::wait_queues::WaitQueues;
 use super::{Core, Driver, INBOX_MAX, Input, Proposal};
-use crate::config::{Role, Settings};
+use crate::config::{Member, Role, Settings};
 use crate::data_dir::recovery::{open_stores, reconcile, replay};
 use crate::data_dir::{Contents, DataDir};
 use crate::key_watchers::KeyWatchers;
@@ -28,6 +30,7 @@ use crate::log::lag_history::LagHistory;
 use crate::log::pins::LogPins;
 use crate::log::tail_cache::TailCache;
 use crate::log::{Log, nonce};
+use crate::membership::{Membership, configured_list};
 use crate::pubsub::Bus;
 use crate::recent_reads::RecentReads;
 use crate::store::apply::{ApplyThread, DigestHistory};
@@ -54,12 +57,13 @@ pub(crate) struct DriverHandle {
 #[expect(clippy::too_many_lines, reason = "most lines initialize one field each")]
 pub(crate) fn open(
     config: Arc<Settings>,
-    node: String,
+    own: &Member,
     clock: Clock,
     bus: Arc<Bus>,
     dir: &mut DataDir,
 ) -> Result<(Driver, DriverHandle), StartError> {
-    let is_alone = config.replication.others(&node).is_empty();
+    let is_alone = dir.is_alone(&config);
+    let node = own.name.clone();
     let can_resync = config.replication.may_follow() && !is_alone;
     let (log, generations, engine) = open_stores(&config, !is_alone)?;
     let applied = engine.applied();
@@ -86,8 +90,21 @@ pub(crate) fn open(
         let failed = |error| StartError::with_source("cannot record the repair of the WAL", error);
         log.wal().clear_lost_writes().map_err(failed)?;
     }
+    let mut members = MemberState::load(initial_members(&config, own, dir), &engine, &tail);
+    members.lists.commit(recovered.commit);
+    let membership =
+        Membership::new(&config.replication, &node, members.lists.clone(), dir.addresses());
+    let roster = membership.roster();
+    if roster.is_logged() {
+        let names = crate::data_dir::list(roster.members().iter().map(|member| &member.name));
+        tracing::info!(
+            members = names,
+            "the member list in the log supersedes replication.members"
+        );
+    }
+    let is_only_voter = roster.other_voters().next().is_none();
     // In a group, an election or the survey decides whether this node becomes the primary.
-    let core = if is_alone && !config.replication.may_follow() {
+    let core = if is_only_voter && !config.replication.may_follow() {
         Core::Primary(Primary::start(0, recovered, nonce()))
     } else {
         let group = config.replication.group.clone();
@@ -132,7 +149,7 @@ pub(crate) fn open(
         applied,
         last_batch_at: tokio::time::Instant::now(),
         is_batch_delayed: false,
-        as_primary: PrimaryState::new(&config, &node),
+        as_primary: PrimaryState::default(),
         as_replica: Default::default(),
         roles: Default::default(),
         maintenance: Maintenance::new(
@@ -152,7 +169,7 @@ pub(crate) fn open(
         sweep_due: Arc::default(),
         key_statistics: Default::default(),
         element_marker: dir.marker.clone(),
-        features: dir.feature_gate(&config),
+        features: dir.feature_gate(&roster),
         edits: EditState::after_replay(),
         epochs: Arc::new(core.epochs().clone()),
         fault: None,
@@ -180,6 +197,8 @@ pub(crate) fn open(
         log,
         tail,
         slots,
+        members,
+        membership,
         engine,
         generations,
         apply,
@@ -188,12 +207,22 @@ pub(crate) fn open(
         disk,
         discarded,
     };
+    driver.apply_members();
     driver.publish();
     let view = driver.published.subscribe();
     let signals = driver.signals.subscribe();
     let status = driver.status.subscribe();
     let was_primary = state.hard_state.voted_for.is_some();
     Ok((driver, DriverHandle { inbox, writes, view, signals, status, lag_history, was_primary }))
+}
+
+/// Returns the list that applies unless the state or the log has a newer one.
+fn initial_members(config: &Settings, own: &Member, dir: &DataDir) -> MemberList {
+    let configured = match config.replication.members.as_slice() {
+        [] => std::slice::from_ref(own),
+        members => members,
+    };
+    dir.member_list().unwrap_or_else(|| configured_list(configured))
 }
 
 /// A state that is unreadable is replaced, and the driver checks its replacement.

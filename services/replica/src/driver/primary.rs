@@ -16,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 use super::appended::Appended;
 use super::input::Retries;
 use super::{Core, Driver, JoinContext, Proposal, Result, StreamSession};
-use crate::config::Settings;
 use crate::log::annotation::Annotation;
 use crate::log::{self, parts};
 use crate::store::engine::DecodedEntry;
@@ -39,11 +38,12 @@ pub(super) struct AppendedEntry {
 
 #[derive(Default)]
 pub(super) struct PrimaryState {
-    /// Names of the other members, indexed by `MemberId`.
-    pub(super) replicas: Vec<Arc<str>>,
+    /// The other voters and the learners, by name.
+    pub(super) replicas: BTreeMap<String, MemberId>,
     /// Bytes appended to the core since the last WAL write.
     pub(super) unlogged_bytes: usize,
-    /// The entries since the last WAL write that a full disk has accepted because they shrink the store.
+    /// The entries since the last WAL write that a full disk accepts: those that shrink the store, and
+    /// member lists.
     pub(super) shrinking: Vec<Position>,
     tickets: u64,
     waiting: BTreeMap<Ticket, Vec<ReplySender>>,
@@ -71,12 +71,6 @@ pub(super) struct Stream {
 }
 
 impl PrimaryState {
-    pub(super) fn new(config: &Settings, node: &str) -> Self {
-        let others = config.replication.others(node);
-        let replicas = others.into_iter().map(|member| member.name.into()).collect();
-        Self { replicas, ..Self::default() }
-    }
-
     /// Forgets the entries of a turn that has been submitted or rejected.
     pub(super) fn start_turn(&mut self) {
         self.unlogged_bytes = 0;
@@ -454,6 +448,7 @@ impl Driver {
         if let Some(slots) = &mut self.slots {
             slots.record(&decoded);
         }
+        self.record_members(&decoded);
         self.mark_elements_of(&decoded);
         self.push_to_tail(decoded, bytes);
         self.as_primary.unlogged_bytes += bytes;
@@ -505,8 +500,7 @@ impl Driver {
         if hello.group != group {
             return Err(JoinRefusal::OtherGroup { group });
         }
-        let member = self.as_primary.replicas.iter().position(|name| **name == *hello.member);
-        let Some(member) = member else {
+        let Some(&member) = self.as_primary.replicas.get(&hello.member) else {
             return Err(JoinRefusal::UnknownMember { member: hello.member.clone() });
         };
         let first = self.tail.head_at(Index(1)).map(|head| head.hash);
@@ -524,7 +518,7 @@ impl Driver {
             return Err(JoinRefusal::NotPrimary);
         }
         Ok(JoinContext {
-            member: MemberId(member as u32),
+            member,
             local: Local {
                 group,
                 epoch: primary.epoch(),
@@ -544,6 +538,10 @@ impl Driver {
         from: Index,
         reply: oneshot::Sender<StreamSession>,
     ) {
+        // The member may have been removed during its handshake.
+        if !self.as_primary.replicas.values().any(|listed| *listed == member) {
+            return;
+        }
         let Some(primary) = self.core.primary() else { return };
         let session = primary.connected(member);
         let end = CancellationToken::new();
@@ -593,6 +591,7 @@ impl Driver {
                 fenced_by: primary.fenced_by(),
                 check_round: primary.leadership_round(),
                 awaited_index: self.as_primary.awaited_index,
+                learners: primary.learners().collect(),
                 replicas: Arc::new(
                     primary.replicas().map(|(id, progress)| (id, *progress)).collect(),
                 ),

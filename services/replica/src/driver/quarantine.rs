@@ -55,7 +55,7 @@ impl Driver {
         {
             return Ok(true);
         }
-        let is_alone = self.config.replication.others(&self.node).is_empty();
+        let is_alone = self.membership.roster().other_voters().next().is_none();
         // A replay that has failed would fail again.
         if is_alone && (self.maintenance.first > Index(1) || self.rebuilding.is_some()) {
             return Ok(false);

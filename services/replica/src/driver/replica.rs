@@ -212,6 +212,7 @@ impl Driver {
         if let Some(slots) = &mut self.slots {
             slots.reload(&*engine)?;
         }
+        self.install_members()?;
         self.switch_engine(ApplyTask::Switch(engine))?;
         self.rebuilding = None;
         self.as_replica.is_resyncing = false;

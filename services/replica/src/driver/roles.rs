@@ -146,10 +146,12 @@ impl Driver {
     }
 
     fn lead(&mut self, grant: &QuorumGrant) -> bool {
-        if !self.core.replica().is_some_and(|replica| replica.may_lead(grant)) {
+        let roster = self.membership.roster();
+        if !roster.is_voter() || !self.core.replica().is_some_and(|replica| replica.may_lead(grant))
+        {
             return false;
         }
-        let replicas = (0..self.as_primary.replicas.len()).map(|id| MemberId(id as u32));
+        let replicas = roster.other_voters().map(|voter| voter.id);
         self.core.change(|core| match core {
             Core::Replica(replica) => Core::Primary(replica.promote(grant, replicas, nonce())),
             primary @ Core::Primary(_) => primary,
@@ -159,7 +161,8 @@ impl Driver {
     }
 
     fn appoint(&mut self, after: Epoch) -> bool {
-        if !self.tokens.is_empty() {
+        let roster = self.membership.roster();
+        if !roster.is_voter() || !self.tokens.is_empty() {
             return false;
         }
         let fenced_by = self.core.primary().and_then(|primary| primary.fenced_by());
@@ -167,7 +170,7 @@ impl Driver {
             self.demote();
         }
         let after = after.max(fenced_by.unwrap_or_default());
-        let replicas = (0..self.as_primary.replicas.len()).map(|id| MemberId(id as u32));
+        let replicas = roster.other_voters().map(|voter| voter.id);
         self.core.change(|core| match core {
             Core::Replica(replica) => Core::Primary(replica.appoint(after, replicas, nonce())),
             primary @ Core::Primary(_) => primary,
@@ -178,6 +181,7 @@ impl Driver {
 
     /// Resets the driver's state after the core has become the primary.
     fn start_epoch(&mut self) {
+        self.apply_members();
         self.conflict = None;
         self.as_replica.forget_primary();
         self.as_replica.disconnect();
@@ -189,12 +193,12 @@ impl Driver {
     }
 
     fn start_switchover(&mut self, Switchover { to, deadline, reply }: Switchover) {
-        let member = self.as_primary.replicas.iter().position(|name| **name == *to);
+        let member = self.as_primary.replicas.get(&to).copied();
         if let Some(member) = member.filter(|_| self.core.is_primary()) {
             tracing::info!(to, "switchover started; pausing writes");
             self.abandon_turn(LogRejection::SwitchingOver);
             self.pause.cancel();
-            self.roles.switchover = Some((MemberId(member as u32), deadline, Some(reply)));
+            self.roles.switchover = Some((member, deadline, Some(reply)));
         }
     }
 

@@ -79,6 +79,17 @@ impl FeatureGate {
         }))
     }
 
+    /// Replaces the other members. Those that remain keep their levels.
+    pub(crate) fn set_members(&self, others: Vec<String>) {
+        self.update(|peers| {
+            peers.members.retain(|name, _| others.contains(name));
+            peers.reported_followers.retain(|name, _| others.contains(name));
+            for name in others {
+                peers.members.entry(name).or_default();
+            }
+        });
+    }
+
     /// Returns whether this node, as the primary, may log element records.
     pub(crate) fn allows_elements(&self) -> bool {
         self.is_in_use() || !self.0.has_outdated_peer.load(Relaxed)

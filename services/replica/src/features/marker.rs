@@ -17,7 +17,8 @@ pub(crate) struct ElementMarker(Arc<Shared>);
 struct Shared {
     dir: PathBuf,
     is_set: AtomicBool,
-    /// The log has had a [part](crate::log::parts) of a write, or an [edit](crate::log::edits).
+    /// The log has had a [part](crate::log::parts) of a write, an [edit](crate::log::edits) or a member
+    /// list.
     requires_0_4: AtomicBool,
     /// Serializes the writes of the manifest, so that none lowers its version again.
     manifest_lock: Mutex<()>,
@@ -57,15 +58,15 @@ impl ElementMarker {
         }
     }
 
-    /// Like [`Self::set`], for a log that is about to get a part or an edit.
+    /// Like [`Self::set`], for a log that is about to get a part, an edit or a member list.
     pub(crate) fn set_release_0_4(&self) {
         if self.0.requires_0_4.swap(true, SeqCst) {
             return;
         }
         self.0.is_set.store(true, SeqCst);
         tracing::info!(
-            "the log has page edits or a write that spans entries; releases before 0.4.0 cannot \
-             open this data directory"
+            "the log has a member list, page edits or a write that spans entries; releases before \
+             0.4.0 cannot open this data directory"
         );
         if let Err(error) = self.update_manifest() {
             tracing::warn!(error = chain(&error), "cannot update the manifest");

@@ -30,11 +30,16 @@ impl FeatureLevel {
     pub(crate) const RELEASE_0_2: Self = Self(1);
     /// Adds the element records of large collections and streams.
     pub(crate) const RELEASE_0_3: Self = Self(2);
-    /// Adds writes that [span log entries](crate::log::parts), and [edits](crate::log::edits) of pages.
+    /// Adds writes that [span log entries](crate::log::parts), [edits](crate::log::edits) of pages, and
+    /// the member list in the log.
     const PARTS: Self = Self(3);
     pub(crate) const CURRENT: Self = Self::PARTS;
 
     pub(crate) fn supports_parts(self) -> bool {
+        self >= Self::PARTS
+    }
+
+    pub(crate) fn supports_member_list(self) -> bool {
         self >= Self::PARTS
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use http::HeaderMap;
 use serde::{Deserialize, Serialize};
 
-use crate::config::{RedisAddress, RedisAddresses, Settings};
+use crate::config::{Member, RedisAddress, RedisAddresses, Settings};
 use crate::features::FeatureLevel;
 
 /// Header of a stream request with the sender's [`Process`] as JSON. Older releases omit it.
@@ -16,8 +16,11 @@ pub(super) const HEADER: &str = "x-quartet-process";
 pub(crate) struct Process {
     /// Random number chosen at startup.
     pub(crate) instance: u64,
-    /// The node's `peer_url` in its own configuration; empty if it is not a member.
+    /// The node's `peer_url` in its own configuration; empty on a follower.
     pub(crate) peer_url: String,
+    /// Its URL for clients. Releases before 0.4.0 omit it.
+    #[serde(default)]
+    pub(crate) url: Option<String>,
     /// The peer messages and formats that its release supports.
     #[serde(default)]
     pub(crate) level: FeatureLevel,
@@ -33,13 +36,14 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(crate) fn new(config: &Settings, redis: &RedisAddresses) -> Self {
-        let own = config.replication.members.iter().find(|member| member.name == config.base.node);
-        let peer_url = own.map(|member| member.peer_url.clone()).unwrap_or_default();
+    pub(crate) fn new(config: &Settings, own: &Member, redis: &RedisAddresses) -> Self {
+        let peer_url =
+            if config.replication.follows() { String::new() } else { own.peer_url.clone() };
         let default_listener = redis.default.as_ref();
         Self {
             instance: rand::random(),
             peer_url,
+            url: Some(own.url.clone()),
             level: FeatureLevel::CURRENT,
             redis: default_listener.map(|address| (address.host.clone(), address.port)),
             redis_host_unknown: default_listener.is_some_and(|address| address.is_host_unknown),

@@ -1,18 +1,20 @@
 //! Self-descriptions that members exchange. They travel as JSON, and fields are only ever added.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api::copy_progress::CopyStatus;
 use futures_util::Stream;
 use futures_util::stream::FuturesUnordered;
-use replication::{Epoch, Epochs, Hash, Index, MemberId, Position};
+use replication::members::MemberList;
+use replication::{Epoch, Epochs, Hash, Index, Position};
 use serde::{Deserialize, Serialize};
 
 use super::Process;
 use super::rpc::{MemberReply, Members, REQUEST_TIMEOUT};
 use crate::config::{Replication, Role};
 use crate::features::MemberLevels;
+use crate::membership::{Move, RosterEntry};
 use crate::view::{View, position_at};
 
 /// Number of epochs in a [`LogSummary`]. Older positions are assumed to match.
@@ -54,8 +56,14 @@ impl LogSummary {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Profile {
     pub(crate) process: Process,
-    /// The configured members. A non-member follower does not list itself.
+    /// The voters. A non-member follower does not list itself.
     pub(crate) members: BTreeSet<String>,
+    /// The version of the sender's newest member list; 0 for the configured one.
+    #[serde(default)]
+    pub(crate) list_version: u64,
+    /// The newest logged list that the sender knows to be committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) committed_list: Option<MemberList>,
     pub(crate) log: LogSummary,
     /// A node with a release before 0.4.0 has recently followed the sender, or one of its followers.
     #[serde(default)]
@@ -107,8 +115,11 @@ pub(crate) struct Report {
     pub(crate) objection: Option<String>,
     /// The reason why the node does not accept the requester as a member.
     pub(crate) rejection: Option<String>,
-    /// The requester's `peer_url` in this node's configuration.
+    /// The requester's `peer_url`, as this node knows it.
     pub(crate) requester_url: Option<String>,
+    /// The members that the node has found at other addresses than the listed ones.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) moves: BTreeMap<String, Move>,
     /// The reason why the group should not rely on the node. 0.1.0 does not send it.
     pub(crate) impairment: Option<String>,
     /// The node makes no progress. Releases before 0.4.0 do not send it.
@@ -154,10 +165,10 @@ impl Reply {
 }
 
 /// Requests the report of one member.
-pub(crate) async fn query(members: &Members, member: MemberId, timeout: Duration) -> Reply {
+pub(crate) async fn query(members: &Members, member: &RosterEntry, timeout: Duration) -> Reply {
     match members.request_report(member, timeout).await {
         Ok(MemberReply::Report(report)) => {
-            if report.node == members.name(member) && report.group == members.group {
+            if report.node == member.name && report.group == members.group {
                 Reply::Report(report)
             } else {
                 Reply::OtherNode { node: report.node, group: report.group }
@@ -168,9 +179,12 @@ pub(crate) async fn query(members: &Members, member: MemberId, timeout: Duration
     }
 }
 
-/// Requests the reports of all other members concurrently, and yields them as they arrive.
-pub(crate) fn query_all(members: &Members) -> impl Stream<Item = (MemberId, Reply)> + Unpin {
-    let request =
-        move |member| async move { (member, query(members, member, REQUEST_TIMEOUT).await) };
-    members.all().map(request).collect::<FuturesUnordered<_>>()
+/// Requests the reports of all contacts concurrently, and yields them as they arrive.
+pub(crate) fn query_all(members: &Members) -> impl Stream<Item = (RosterEntry, Reply)> + Unpin {
+    let request = move |member: RosterEntry| async move {
+        let reply = query(members, &member, REQUEST_TIMEOUT).await;
+        (member, reply)
+    };
+    let roster = members.roster();
+    roster.contacts().cloned().map(request).collect::<FuturesUnordered<_>>()
 }

@@ -1,13 +1,15 @@
 //! JSON RPC between the members of a group, for elections, digests and survey reports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::problem::Code;
 use api::replica::Position;
-use chassis::StartError;
 use client::http::{Client, Config, Path};
+use client::{Outcome, TlsConfig};
 use http::Method;
+use mutex::Mutex;
 use replication::digest::Sum;
 use replication::{Hash, MemberId};
 use resilience::retry::Repeat;
@@ -21,9 +23,10 @@ use super::connect::PeerConnector;
 use super::pause::retry_after_pause;
 use super::report::{LogSummary, Profile, Report};
 use super::{HANDSHAKE_TIMEOUT, Process};
-use crate::config::{Member, Replication};
+use crate::config::Replication;
 use crate::features::FeatureGate;
 use crate::forward::http_client;
+use crate::membership::{Membership, Roster, RosterEntry};
 use crate::view::View;
 
 /// Path on the peer listener.
@@ -32,6 +35,7 @@ pub(crate) const RPC_PATH: &str = "/peer/v1/ask";
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a full scan or a large reply. It equals the services' default request timeout.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
+const REMOVED: &str = "the member has been removed";
 
 /// A request to a member. Variants and fields may only be added.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,6 +76,8 @@ pub(crate) enum MemberOp {
     Compare,
     /// Returns log entries for a repair. Release 0.1.0 rejects it.
     Entries { from: u64, through: u64 },
+    /// Asks the primary to confirm that the sender is a learner. Releases before 0.4.0 reject it.
+    ConfirmLearner,
 }
 
 impl MemberOp {
@@ -103,6 +109,9 @@ pub(crate) enum MemberReply {
         /// Its disk is stalled or full, or its state is quarantined.
         #[serde(default)]
         impaired: bool,
+        /// The version of the newest member list that it knows to be committed.
+        #[serde(default)]
+        committed_list: u64,
     },
     /// The member has promised, and its log ends at `last`.
     Promised {
@@ -112,6 +121,8 @@ pub(crate) enum MemberReply {
     },
     /// The member has already promised this epoch.
     Refused { epoch: u64 },
+    /// The requester is a learner of this epoch, and a majority has no newer one.
+    Learner { epoch: u64 },
     /// The operation succeeded.
     Done,
     /// The operation failed or was rejected.
@@ -124,16 +135,18 @@ pub(crate) enum MemberReply {
     Entries(Vec<(u64, String)>),
 }
 
-/// RPC clients for the other members, indexed by `MemberId`.
+/// RPC clients for the other members.
 #[derive(Clone)]
 pub(crate) struct Members {
     pub(crate) group: String,
     pub(crate) node: String,
-    others: Arc<[(Member, Client)]>,
+    pub(crate) membership: Membership,
+    /// The clients by peer URL, each created on its first use.
+    clients: Arc<Mutex<BTreeMap<String, Client>>>,
+    trust: Arc<TlsConfig>,
     tasks: TaskTracker,
     stop: CancellationToken,
     elects: bool,
-    is_member: bool,
     process: Process,
     /// Source of the profile that accompanies each request.
     view: Option<watch::Receiver<Arc<View>>>,
@@ -144,31 +157,22 @@ impl Members {
     pub(crate) fn new(
         replication: &Replication,
         node: &str,
+        membership: Membership,
         connector: PeerConnector,
-    ) -> Result<Self, StartError> {
-        let mut others = Vec::new();
-        for member in replication.others(node) {
-            let mut config = Config { trust: Arc::clone(&connector.trust), ..Config::default() };
-            // Disable the breaker: a member has no substitute, and may be needed as soon as it is
-            // back.
-            config.breaker.consecutive_failures = u32::MAX;
-            config.breaker.min_volume = u32::MAX;
-            let client =
-                http_client(config, &member.peer_url, "replication.members: invalid peer_url")?;
-            others.push((member, client));
-        }
-        Ok(Self {
+    ) -> Self {
+        Self {
             group: replication.group.clone(),
             node: node.to_owned(),
-            others: others.into(),
+            membership,
+            clients: Arc::default(),
+            trust: connector.trust,
             tasks: connector.tasks,
             stop: connector.stop,
             elects: replication.elects(),
-            is_member: !replication.follows(),
             process: connector.process,
             view: None,
             features: None,
-        })
+        }
     }
 
     /// Sends this node's profile with every request.
@@ -187,9 +191,11 @@ impl Members {
 
     /// Describes this node as of `view`.
     pub(crate) fn profile(&self, view: &View) -> Profile {
-        let others = self.others.iter().map(|(member, _)| member.name.clone());
+        let roster = self.roster();
+        let committed = roster.committed();
+        let others = roster.other_voters().map(|voter| voter.name.clone());
         let mut members: BTreeSet<_> = others.collect();
-        if self.is_member {
+        if roster.is_voter() {
             members.insert(self.node.clone());
         }
         let has_follower_before_0_4 =
@@ -197,6 +203,8 @@ impl Members {
         Profile {
             process: self.process.clone(),
             members,
+            list_version: roster.version(),
+            committed_list: (committed.version > 0).then(|| committed.clone()),
             log: LogSummary::of(view),
             has_follower_before_0_4,
         }
@@ -207,25 +215,38 @@ impl Members {
         self.elects
     }
 
-    /// Returns the number of other members.
+    pub(crate) fn roster(&self) -> Arc<Roster> {
+        self.membership.roster()
+    }
+
+    /// Returns the number of other voters.
     pub(crate) fn others(&self) -> usize {
-        self.others.len()
+        self.roster().other_voters().count()
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = MemberId> {
-        (0..self.others.len()).map(|id| MemberId(id as u32))
+    /// Returns the other voters.
+    pub(crate) fn all(&self) -> std::vec::IntoIter<MemberId> {
+        let voters: Vec<_> = self.roster().other_voters().map(|voter| voter.id).collect();
+        voters.into_iter()
     }
 
+    /// Returns the [contacts](Roster::contacts).
+    pub(crate) fn contacts(&self) -> Vec<MemberId> {
+        self.roster().contacts().map(|contact| contact.id).collect()
+    }
+
+    /// Returns whether `node` is a contact.
     pub(crate) fn contains(&self, node: &str) -> bool {
-        self.others.iter().any(|(member, _)| member.name == node)
+        node != self.node && self.roster().find(node).is_some()
     }
 
-    pub(crate) fn name(&self, member: MemberId) -> &str {
-        self.others.get(member.0 as usize).map_or("unknown", |(member, _)| &member.name)
+    pub(crate) fn name(&self, member: MemberId) -> String {
+        self.roster().name(member).to_owned()
     }
 
-    pub(crate) fn peer_url(&self, member: MemberId) -> &str {
-        &self.others[member.0 as usize].0.peer_url
+    /// Returns `None` if the member has been removed.
+    pub(crate) fn entry(&self, member: MemberId) -> Option<RosterEntry> {
+        self.roster().contacts().find(|contact| contact.id == member).cloned()
     }
 
     /// Sends a request to one member.
@@ -235,7 +256,8 @@ impl Members {
         operation: MemberOp,
         timeout: Duration,
     ) -> Result<MemberReply, client::Error> {
-        self.send(member, &self.request(member, operation), timeout).await
+        let member = self.entry(member).ok_or_else(|| not_sent(REMOVED))?;
+        self.send(&member, &self.request(&member, operation), timeout).await
     }
 
     /// Sends a request whose reply may take long on a slow link. It waits for as long as the member
@@ -245,10 +267,11 @@ impl Members {
         member: MemberId,
         operation: MemberOp,
     ) -> Result<MemberReply, client::Error> {
+        let entry = self.entry(member).ok_or_else(|| not_sent(REMOVED))?;
         let unresponsive = async {
             loop {
                 tokio::time::sleep(REQUEST_TIMEOUT).await;
-                self.request_report(member, HANDSHAKE_TIMEOUT).await?;
+                self.request_report(&entry, HANDSHAKE_TIMEOUT).await?;
             }
         };
         tokio::select! {
@@ -260,7 +283,7 @@ impl Members {
     /// Requests a member's report. An older release replies as it does to [`MemberOp::Status`].
     pub(crate) async fn request_report(
         &self,
-        member: MemberId,
+        member: &RosterEntry,
         timeout: Duration,
     ) -> Result<MemberReply, client::Error> {
         let request =
@@ -270,16 +293,16 @@ impl Members {
 
     /// Notifies all members that this node has become the primary.
     pub(crate) fn announce_primary(&self) {
-        drop(self.broadcast(MemberOp::Follow));
+        drop(self.multicast(&self.contacts(), MemberOp::Follow));
     }
 
-    fn request(&self, member: MemberId, operation: MemberOp) -> MemberRequest {
+    fn request(&self, member: &RosterEntry, operation: MemberOp) -> MemberRequest {
         let view = self.view.as_ref().map(|view| Arc::clone(&view.borrow()));
         MemberRequest {
             group: self.group.clone(),
             from: self.node.clone(),
             operation,
-            to: Some(self.name(member).to_owned()),
+            to: Some(member.name.clone()),
             sender: view.map(|view| self.profile(&view)),
             wants_report: false,
         }
@@ -287,21 +310,47 @@ impl Members {
 
     async fn send(
         &self,
-        member: MemberId,
+        member: &RosterEntry,
         request: &MemberRequest,
         timeout: Duration,
     ) -> Result<MemberReply, client::Error> {
-        let (_, client) = &self.others[member.0 as usize];
+        let client = self.client(&member.peer_url).map_err(not_sent)?;
         let call =
             client.call(Method::POST, Path::encoded(RPC_PATH)).json(request).timeout(timeout);
         call.repeat(Repeat::Unsafe).send().await?.json()
     }
 
-    /// Sends a request to all members concurrently, and yields the replies as they arrive.
-    /// Unreachable members yield none. The requests continue if the receiver is dropped.
+    fn client(&self, peer_url: &str) -> Result<Client, String> {
+        let mut clients = self.clients.lock();
+        if let Some(client) = clients.get(peer_url) {
+            return Ok(client.clone());
+        }
+        let mut config = Config { trust: Arc::clone(&self.trust), ..Config::default() };
+        // Disable the breaker: a member has no substitute, and may be needed as soon as it is back.
+        config.breaker.consecutive_failures = u32::MAX;
+        config.breaker.min_volume = u32::MAX;
+        let client =
+            http_client(config, peer_url, "invalid peer_url").map_err(|error| error.to_string())?;
+        let roster = self.roster();
+        clients.retain(|url, _| roster.contacts().any(|contact| contact.peer_url == *url));
+        clients.insert(peer_url.to_owned(), client.clone());
+        Ok(client)
+    }
+
+    /// Like [`Self::multicast`], to the other voters.
     pub(crate) fn broadcast(&self, operation: MemberOp) -> mpsc::Receiver<(MemberId, MemberReply)> {
-        let (replies, receiver) = mpsc::channel(self.others.len().max(1));
-        for member in self.all() {
+        self.multicast(self.all().as_slice(), operation)
+    }
+
+    /// Sends a request to all `recipients` concurrently, and yields the replies as they arrive.
+    /// Unreachable members yield none. The requests continue if the receiver is dropped.
+    pub(crate) fn multicast(
+        &self,
+        recipients: &[MemberId],
+        operation: MemberOp,
+    ) -> mpsc::Receiver<(MemberId, MemberReply)> {
+        let (replies, receiver) = mpsc::channel(recipients.len().max(1));
+        for &member in recipients {
             let members = self.clone();
             let replies = replies.clone();
             self.tasks.spawn_for_request_until("member_request", self.stop.clone(), async move {
@@ -318,4 +367,8 @@ impl Members {
         }
         receiver
     }
+}
+
+fn not_sent(detail: impl Into<String>) -> client::Error {
+    client::Error::local(Code::Unavailable, Outcome::NotDone, detail)
 }

@@ -10,6 +10,7 @@ pub(crate) mod eviction_pacing;
 pub(crate) mod feed_values;
 mod follower_spans;
 pub(crate) mod key_counts;
+mod members;
 pub(crate) mod metrics;
 mod partition;
 mod pause;
@@ -49,6 +50,7 @@ use crate::log::discarded::Discarded;
 use crate::log::lag_history::LagHistory;
 use crate::log::pins::LogPins;
 use crate::log::tail_cache::TailCache;
+use crate::membership::Membership;
 use crate::pubsub::Bus;
 use crate::recent_reads::RecentReads;
 use crate::replica::follower_spans::FollowerSpans;
@@ -94,6 +96,7 @@ pub(crate) struct Shared {
     /// The snapshots and slots that this node is receiving.
     pub(crate) copies: CopyTracker,
     pub(crate) features: FeatureGate,
+    pub(crate) membership: Membership,
     pub(crate) feeds: FeedDispatcher,
     pub(crate) bus: Arc<Bus>,
     pub(crate) key_watchers: KeyWatchers,
@@ -191,7 +194,7 @@ impl ReplicaHandle {
 
     fn traces_followers(&self) -> bool {
         telemetry::trace::is_recorded()
-            && (self.shared.config.replication.members.len() > 1 || telemetry::trace::is_compact())
+            && (self.roster().members().len() > 1 || telemetry::trace::is_compact())
     }
 
     /// Like [`Self::outcome`], with a span for each follower.

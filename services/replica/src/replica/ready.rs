@@ -25,12 +25,16 @@ pub(crate) fn checks(health: &Health, replica: &ReplicaHandle) {
         let restored = replica.clone();
         health.probe("restore", move || check_restore(&restored));
     }
-    if !replica.names().is_empty() {
-        let survey = replica.shared.survey.clone();
-        health.notice("members", move || match survey.warnings().as_slice() {
-            [] => Ok(()),
-            warnings => Err(warnings.join(". ")),
-        });
+    let survey = replica.shared.survey.clone();
+    let check_members = move || match survey.warnings().as_slice() {
+        [] => Ok(()),
+        warnings => Err(warnings.join(". ")),
+    };
+    if replica.roster().contacts().next().is_some() {
+        health.notice("members", check_members);
+    } else {
+        // A single node may get members.
+        health.transient_notice("members", check_members);
     }
     let replica = replica.clone();
     health.probe("replication", move || {
@@ -78,6 +82,16 @@ fn check_migration(replica: &ReplicaHandle) -> Result<(), String> {
 fn check_replication(replica: &ReplicaHandle) -> Result<(), String> {
     let view = replica.view();
     view.failure().map_or(Ok(()), Err)?;
+    replica.shared.survey.exclusion().map_or(Ok(()), Err)?;
+    let roster = replica.roster();
+    let is_learner =
+        roster.committed().find(&replica.shared.node).is_some_and(|own| own.is_learner);
+    // Until its promotion is committed, the group cannot rely on this node in a failover.
+    if (is_learner || roster.is_learner(&replica.shared.node))
+        && !replica.shared.config.replication.follows()
+    {
+        return Err("this node is a learner until it has caught up with the primary".to_owned());
+    }
     replica.shared.promotion.check_epoch_recovered().map_err(|error| error.to_string())?;
     match &view.role_state {
         RoleState::Primary { fenced_by: Some(by), .. } => {

@@ -26,6 +26,7 @@ use crate::restore::start_history;
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, DecodedEntry, Engine as _, EngineError};
+use crate::store::member_list;
 use collections::Collections;
 use stale_pages::StalePages;
 use state::{StateCopy, user_key};
@@ -126,6 +127,7 @@ impl OfflineData for ReplicaData {
             report.lost.extend(Collections::new(&store, version).repair(&stale)?);
         }
         let epochs = self.state.as_ref().map(|state| &state.snapshot.applied().epochs);
+        member_list::remove(&store)?;
         start_history(&store, to, complete, epochs)?;
         let keys =
             store.snapshot()?.records(std::ops::Bound::Included(Space::User.key(b""))).count();

@@ -9,6 +9,7 @@ pub(crate) mod edits;
 pub(crate) mod elements;
 pub(crate) mod engine;
 pub(crate) mod idempotency;
+pub(crate) mod member_list;
 pub(crate) mod repair;
 pub(crate) mod tail;
 pub(crate) mod unapplied;

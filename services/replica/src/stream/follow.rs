@@ -12,9 +12,9 @@ use resilience::retry::Backoff;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Member;
 use crate::driver::{Connection, Input};
 use crate::log::edits::has_edits;
+use crate::membership::RosterEntry;
 use crate::peer::connect::CopyProtocol;
 use crate::peer::install::{SnapshotReceiver, with_keepalives};
 use crate::peer::{
@@ -43,27 +43,27 @@ enum ConnectionEnd {
     Refused(Refusal),
     /// This node is the primary, or has halted replication.
     Halted,
-    /// The member at this index has announced that it is the primary.
+    /// The source at this index has announced that it is the primary.
     Announced(usize),
 }
 
 impl Follower {
     /// Tries the members in turn, starting with the one that streamed last.
     pub(crate) async fn run(self) {
-        let sources = self.shared.config.replication.sources(&self.shared.node);
         // The position in `sources` of the next attempt. It wraps around.
         let mut turn = 0;
         let mut failed_rounds = 0_u32;
         // The driver tells the messages of an earlier connection by this number.
         let mut number = 0;
         let mut announcements = self.shared.promotion.announcements();
-        while !sources.is_empty() {
+        loop {
+            let sources = self.wait_for_sources().await;
             let member = &sources[turn % sources.len()];
             number += 1;
             let end = tokio::select! {
                 end = self.connection(number, member) => end,
                 // Abort the attempt, because its member may be paused.
-                index = self.announced(&sources, &mut announcements) => ConnectionEnd::Announced(index),
+                index = self.announced(&mut announcements) => ConnectionEnd::Announced(index),
             };
             let _ = self.shared.inbox.send(Input::Disconnected { connection: number }).await;
             match end {
@@ -100,7 +100,7 @@ impl Follower {
             let pause = BACKOFF.ceiling(failed_rounds).mul_f64(rand::random_range(0.5..1.0));
             tokio::select! {
                 () = tokio::time::sleep(pause) => (),
-                index = self.announced(&sources, &mut announcements) => {
+                index = self.announced(&mut announcements) => {
                     turn = index;
                     failed_rounds = 0;
                     continue;
@@ -112,12 +112,32 @@ impl Follower {
         }
     }
 
+    /// Returns the nodes from which this one may replicate.
+    fn sources(&self) -> Vec<RosterEntry> {
+        let replication = &self.shared.config.replication;
+        let roster = self.shared.membership.roster();
+        if roster.is_excluded() {
+            return Vec::new();
+        }
+        let is_source =
+            |contact: &&RosterEntry| !replication.follows() || contact.name == replication.follow;
+        roster.contacts().filter(is_source).cloned().collect()
+    }
+
+    async fn wait_for_sources(&self) -> Vec<RosterEntry> {
+        let mut rosters = self.shared.membership.subscribe();
+        loop {
+            let sources = self.sources();
+            if !sources.is_empty() {
+                return sources;
+            }
+            // `shared` keeps the sender alive.
+            let _ = rosters.changed().await;
+        }
+    }
+
     /// Waits until a member other than the current primary announces itself, and returns its index.
-    async fn announced(
-        &self,
-        sources: &[Member],
-        announcements: &mut watch::Receiver<Option<Arc<str>>>,
-    ) -> usize {
+    async fn announced(&self, announcements: &mut watch::Receiver<Option<Arc<str>>>) -> usize {
         loop {
             if announcements.changed().await.is_err() {
                 std::future::pending::<()>().await;
@@ -127,8 +147,10 @@ impl Follower {
                 RoleState::Replica { primary, connected: true, .. } => primary.clone(),
                 RoleState::Replica { .. } | RoleState::Primary { .. } => None,
             };
-            let index =
-                sources.iter().position(|source| announcer.as_deref() == Some(&*source.name));
+            let index = self
+                .sources()
+                .iter()
+                .position(|source| announcer.as_deref() == Some(&*source.name));
             if followed != announcer
                 && let Some(index) = index
             {
@@ -148,7 +170,7 @@ impl Follower {
         }
     }
 
-    async fn connection(&self, number: u64, member: &Member) -> ConnectionEnd {
+    async fn connection(&self, number: u64, member: &RosterEntry) -> ConnectionEnd {
         if let Err(error) = self.shared.promotion.recover_epoch().await {
             return ConnectionEnd::Failed(PeerError::NotReady(error.into()));
         }
@@ -298,7 +320,7 @@ impl<S: ByteStream> OpenStream<'_, S> {
     }
 }
 
-fn log_rejection(member: &Member, refusal: &Refusal) {
+fn log_rejection(member: &RosterEntry, refusal: &Refusal) {
     match refusal {
         Refusal::NotPrimary => tracing::debug!(member = %member.name, "member is not the primary"),
         refusal => {

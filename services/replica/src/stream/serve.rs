@@ -77,6 +77,11 @@ impl StreamServer {
             _ => return Err(PeerError::Unexpected),
         };
         self.admit(&hello)?;
+        if !self.peer_level.supports_member_list() && self.shared.membership.roster().is_logged() {
+            // The reply to its survey has the reason.
+            let refusal = Refusal::UnknownMember { member: hello.member };
+            return self.send(&FromPrimary::Refused(refusal)).await;
+        }
         if self.is_duplicate(&hello, process).await {
             tracing::warn!(member = hello.member, "rejected a second process with a member's name");
             let refusal = Refusal::UnknownMember { member: hello.member };
@@ -100,9 +105,11 @@ impl StreamServer {
         };
         let session = self.stream(member, from).await?;
         let result = tokio::select! {
-            result = self.resync(&hello, &joined, plan) => result,
-            result = read_reports(frames, self.shared.inbox.clone(), member, session.number) => result,
+            // A removed member gets no further entry.
+            biased;
             () = session.end.cancelled() => Ok(()),
+            result = read_reports(frames, self.shared.inbox.clone(), member, session.number) => result,
+            result = self.resync(&hello, &joined, plan) => result,
             () = drained(draining, self.shared.view.clone()) => Ok(()),
         };
         let ended = Input::StreamEnded { member, session: session.number };

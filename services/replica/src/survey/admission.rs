@@ -5,13 +5,14 @@ use std::time::Duration;
 use replication::Hash;
 
 use super::Survey;
+use super::member_list::not_a_member;
 use crate::data_dir::list;
 use crate::peer::report::{LogSummary, Profile, query};
 use crate::peer::rpc::{MemberOp, MemberReply, MemberRequest};
 use crate::peer::{Process, is_refused};
 
 /// Time limit for finding out which process listens at a member's `peer_url`.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Survey {
     /// Returns the reply to a report request or to a rejected request, and `None` for any other.
@@ -21,8 +22,8 @@ impl Survey {
             return rejection.map(|detail| MemberReply::Failed { detail });
         }
         let mut report = self.report();
-        let mut members = self.shared.config.replication.members.iter();
-        let requester = members.find(|member| member.name == request.from);
+        let roster = self.shared.members.roster();
+        let requester = roster.find(&request.from);
         report.requester_url = requester.map(|member| member.peer_url.clone());
         report.rejection = rejection;
         report.copies = self.own_copies();
@@ -75,12 +76,17 @@ impl Survey {
                  with a new one"
             ));
         }
+        if let Some(sender) = &request.sender
+            && own.log.committed_history().is_some()
+        {
+            self.learn_members(sender);
+        }
         // Non-member followers request digests, entries and reports, too.
         let acts_as_member = match request.operation {
             MemberOp::Digest { .. } | MemberOp::Compare | MemberOp::Entries { .. } => false,
-            _ if request.wants_report => {
-                request.sender.as_ref().is_some_and(|sender| sender.members.contains(from))
-            }
+            _ if request.wants_report => request.sender.as_ref().is_some_and(|sender| {
+                sender.members.contains(from) || members.roster().is_learner(from)
+            }),
             _ => true,
         };
         if !acts_as_member {
@@ -96,16 +102,29 @@ impl Survey {
         own: &Profile,
     ) -> Option<String> {
         let node = &self.shared.members.node;
-        if !self.shared.members.contains(from) {
+        let their_version = sender.map_or(0, |sender| sender.list_version);
+        let is_outdated = sender.is_none_or(|sender| !sender.process.level.supports_member_list());
+        if own.list_version > 0 && is_outdated {
+            return Some(format!(
+                "`{node}` rejects `{from}`: the group has its members in its log, which needs release \
+                 0.4.0 or later. Upgrade `{from}`"
+            ));
+        }
+        // A member that this node has not heard of yet may need its promise.
+        if !self.shared.members.contains(from) && their_version <= own.list_version {
+            if own.list_version > 0 {
+                return Some(not_a_member(from));
+            }
             let remedy = if self.shared.force_new_cluster {
                 "restart it without --force-new-cluster and with the full member list"
             } else {
-                "use the same replication.members on every node"
+                "use the same replication.members on every node, or run `quartet replica member add`"
             };
             return Some(format!("`{from}` is not in the member list of `{node}`; {remedy}"));
         }
         let sender = sender?;
-        if sender.members.symmetric_difference(&own.members).count() > 1 {
+        let are_configured = own.list_version == 0 && their_version == 0;
+        if are_configured && sender.members.symmetric_difference(&own.members).count() > 1 {
             return Some(format!(
                 "`{node}` lists the members {}, but `{from}` lists {}; use the same \
                  replication.members on every node",
@@ -127,28 +146,39 @@ impl Survey {
     /// A member that this node cannot reach is accepted, so that a one-way partition does not cost a
     /// quorum. The exceptions are a process that was rejected before and, in an electing group, one
     /// whose claimed address refuses connections: no candidate could learn what it has acknowledged.
+    /// A process that claims a new address for such a member must respond there.
     pub(crate) async fn is_duplicate(&self, name: &str, process: &Process) -> bool {
         let members = self.shared.members.anonymous();
-        let Some(member) = members.all().find(|member| members.name(*member) == name) else {
+        let roster = members.roster();
+        let Some(member) = roster.find(name).filter(|_| name != members.node) else {
             return false;
         };
-        if self.state().instances.get(&member) == Some(&process.instance) {
+        if self.state().has_instance(member, process.instance) {
             return false;
         }
         let reply = query(&members, member, PROBE_TIMEOUT).await;
         let found = reply.report().map(|report| report.profile.process.instance);
-        let url = members.peer_url(member);
-        let was_rejected = self.state().duplicates.get(&member) == Some(&process.instance);
+        let url = member.peer_url.as_str();
+        let was_rejected = self.state().duplicates.get(&member.id) == Some(&process.instance);
+        if found == Some(process.instance) {
+            members.membership.record_announced(name, &process.peer_url);
+        }
         let is_duplicate = match found {
             Some(found) => found != process.instance,
             None if was_rejected => true,
+            None if roster.may_have_moved(member, &process.peer_url) => {
+                let found = self.try_address(member, &process.peer_url).await;
+                return found != Some(process.instance) && (members.elects() || roster.is_logged());
+            }
             None => {
                 members.elects() && process.peer_url == url && is_refused(url, PROBE_TIMEOUT).await
             }
         };
-        let mut state = self.state();
-        let verdicts = if is_duplicate { &mut state.duplicates } else { &mut state.instances };
-        verdicts.insert(member, process.instance);
+        if is_duplicate {
+            self.state().duplicates.insert(member.id, process.instance);
+        } else {
+            self.state().record_instance(member, process.instance);
+        }
         is_duplicate
     }
 }

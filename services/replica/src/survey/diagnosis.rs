@@ -40,12 +40,29 @@ pub(super) fn fault(own: &Report, peers: &[Peer]) -> Option<String> {
 
 /// A node looks for its primary only among the members that it lists.
 fn unlisted_primary(own: &Report, report: &Report) -> Option<String> {
+    if !are_configured(own, report) {
+        return None;
+    }
     let primary = report.primary.as_ref().filter(|name| !own.profile.members.contains(*name))?;
     Some(format!(
         "member `{}` follows the primary `{primary}`, which is not in this node's \
          replication.members; use the same replication.members on every node",
         report.node
     ))
+}
+
+/// Returns whether both nodes use `replication.members`. Logged lists converge by themselves.
+const fn are_configured(own: &Report, report: &Report) -> bool {
+    own.profile.list_version == 0 && report.profile.list_version == 0
+}
+
+/// Returns a member that is configured with other members than this node.
+pub(super) fn disagreeing_member(own: &Report, peers: &[Peer]) -> Option<String> {
+    let mut reports = peers.iter().filter_map(|peer| peer.reply.report());
+    let disagrees = |report: &&Report| {
+        are_configured(own, report) && report.profile.members != own.profile.members
+    };
+    reports.find(disagrees).map(|report| report.node.clone())
 }
 
 /// Returns the differences between this node's configuration or data and that of the other members.
@@ -88,6 +105,9 @@ fn mismatch(own: &Report, address: &OwnAddress, report: &Report) -> Option<Strin
             "member `{member}` has a different replication.failover; use the same mode on every \
              member"
         ));
+    }
+    if !are_configured(own, report) {
+        return None;
     }
     if own.profile.members != profile.members {
         return Some(format!(

@@ -8,6 +8,8 @@
 mod admission;
 mod copies;
 mod diagnosis;
+mod member_list;
+mod moves;
 mod releases;
 mod safe_to_stop;
 mod static_primary;
@@ -22,10 +24,12 @@ use chassis::copy_progress::CopyTracker;
 use chassis::progress::Progress;
 use mutex::{Mutex, MutexGuard};
 use replication::MemberId;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::config::{RedisAddress, RedisAddresses, Settings};
+use crate::driver::Input;
 use crate::features::FeatureGate;
+use crate::membership::{Roster, RosterEntry};
 use crate::peer::report::{Mode, Profile, Reply, Report};
 use crate::peer::rpc::Members;
 use crate::view::{RoleState, View};
@@ -42,6 +46,7 @@ struct Shared {
     config: Arc<Settings>,
     force_new_cluster: bool,
     members: Members,
+    inbox: mpsc::Sender<Input>,
     view: watch::Receiver<Arc<View>>,
     copies: CopyTracker,
     features: FeatureGate,
@@ -51,11 +56,11 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// The process that was last found at each member's `peer_url`.
-    instances: BTreeMap<MemberId, u64>,
+    /// The process that was last found at each member's `peer_url`, with that URL.
+    instances: BTreeMap<MemberId, (u64, String)>,
     /// The process that was last rejected under each member's name.
     duplicates: BTreeMap<MemberId, u64>,
-    /// The last known Redis listeners of each member.
+    /// The last known Redis listeners of each voter.
     redis: BTreeMap<MemberId, RedisMember>,
     /// The copies in the latest report of each member.
     copies: BTreeMap<MemberId, Vec<CopyStatus>>,
@@ -64,12 +69,32 @@ struct State {
     health: Option<chassis::health::Health>,
 }
 
+impl State {
+    fn record_instance(&mut self, member: &RosterEntry, instance: u64) {
+        self.instances.insert(member.id, (instance, member.peer_url.clone()));
+    }
+
+    fn has_instance(&self, member: &RosterEntry, instance: u64) -> bool {
+        let found = self.instances.get(&member.id);
+        found.is_some_and(|(found, url)| *found == instance && *url == member.peer_url)
+    }
+
+    fn forget_removed(&mut self, roster: &Roster) {
+        let is_contact = |id: &MemberId| roster.contacts().any(|contact| contact.id == *id);
+        self.instances.retain(|id, _| is_contact(id));
+        self.duplicates.retain(|id, _| is_contact(id));
+        self.copies.retain(|id, _| is_contact(id));
+        self.redis.retain(|id, _| roster.other_voters().any(|voter| voter.id == *id));
+    }
+}
+
 /// Conclusions from the latest round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Findings {
     objection: Option<String>,
     fault: Option<String>,
     isolation: Option<String>,
+    disagreeing_member: Option<String>,
     warnings: Vec<String>,
 }
 
@@ -124,6 +149,7 @@ impl Survey {
     pub(crate) fn new(
         context: &Context<Settings>,
         members: Members,
+        inbox: mpsc::Sender<Input>,
         view: watch::Receiver<Arc<View>>,
         copies: CopyTracker,
         features: FeatureGate,
@@ -132,8 +158,17 @@ impl Survey {
         let force_new_cluster = context.config.base.force_new_cluster;
         let state = Mutex::default();
         let progress = context.progress().clone();
-        let shared =
-            Shared { config, force_new_cluster, members, view, copies, features, progress, state };
+        let shared = Shared {
+            config,
+            force_new_cluster,
+            members,
+            inbox,
+            view,
+            copies,
+            features,
+            progress,
+            state,
+        };
         Self { shared: Arc::new(shared) }
     }
 
@@ -143,7 +178,7 @@ impl Survey {
             return None;
         }
         let findings = &self.state().findings;
-        findings.objection.clone().or_else(|| findings.fault.clone())
+        self.exclusion().or_else(|| findings.objection.clone()).or_else(|| findings.fault.clone())
     }
 
     /// Returns the unreachable members, if they leave this node without a majority.
@@ -165,7 +200,7 @@ impl Survey {
         for (id, member) in &self.state().redis {
             if let Some(address) = member.addresses.for_listener(name) {
                 listeners.push(RedisListener {
-                    member: self.shared.members.name(*id).to_owned(),
+                    member: self.shared.members.name(*id),
                     address: address.clone(),
                     responds: member.responds,
                     is_stalled: member.is_stalled,
@@ -175,7 +210,7 @@ impl Survey {
         listeners
     }
 
-    /// Returns the number of other members that have responded to the latest survey.
+    /// Returns the number of other voters that have responded to the latest survey.
     pub(crate) fn responding_members(&self) -> usize {
         self.state().redis.values().filter(|member| member.responds).count()
     }
@@ -242,6 +277,7 @@ impl Survey {
             objection: state.findings.objection.clone(),
             rejection: None,
             requester_url: None,
+            moves: members.roster().addresses().moves.clone(),
             impairment: None,
             is_stalled: self.shared.progress.stall().is_some(),
             durable: None,

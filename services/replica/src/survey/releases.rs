@@ -1,15 +1,12 @@
 //! Passes the releases that the other nodes announce to the feature gate, and rejects outdated nodes.
 
-use replication::MemberId;
-
 use super::Survey;
 use crate::features::FeatureLevel;
 use crate::peer::report::Reply;
 use crate::peer::rpc::MemberRequest;
 
 impl Survey {
-    pub(super) fn record_release(&self, member: MemberId, reply: &Reply) {
-        let name = self.shared.members.name(member);
+    pub(super) fn record_release(&self, name: &str, reply: &Reply) {
         let features = &self.shared.features;
         let followers = reply.report().map_or(&[][..], |report| &report.outdated_followers);
         features.learn_followers(name, followers);

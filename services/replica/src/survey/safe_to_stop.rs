@@ -5,11 +5,11 @@ use std::time::Duration;
 use chassis::health::Health;
 use chassis::safe_to_stop::{self, MIN_REDUNDANT_MEMBERS, Params};
 use erased::join_all;
-use replication::MemberId;
 use tokio_util::sync::CancellationToken;
 
 use super::Survey;
 use crate::config::Failover;
+use crate::membership::RosterEntry;
 use crate::peer::report::{Mode, Reply, Report, query};
 
 /// Under load every replica trails the primary, so it has this many rounds to reach the primary's
@@ -53,7 +53,7 @@ impl Survey {
         let is_primary = own.primary.as_ref() == Some(&own.node);
         let by_design = |reason: &str| (!params.ignore_non_redundant).then(|| reason.to_owned());
         let reason = match own.mode {
-            Mode::Follower => None,
+            _ if !self.shared.members.roster().is_voter() => None,
             _ if own.profile.members.len() < MIN_REDUNDANT_MEMBERS => {
                 by_design("it has fewer than three members")
             }
@@ -69,20 +69,22 @@ impl Survey {
     /// Fails unless the other members that are healthy and caught up are a majority.
     async fn check_others(&self, own: &Report) -> Result<(), String> {
         let members = &self.shared.members;
-        let request = |member: MemberId| async move {
-            (member, query(members, member, RESPONSE_TIMEOUT).await)
+        let request = |member: RosterEntry| async move {
+            let reply = query(members, &member, RESPONSE_TIMEOUT).await;
+            (member, reply)
         };
-        let mut replies = join_all(members.all().map(request)).await;
+        let voters: Vec<_> = members.roster().other_voters().cloned().collect();
+        let mut replies = join_all(voters.into_iter().map(request)).await;
         let reports = replies.iter().filter_map(|(_, reply)| reply.report()).chain([own]);
         let primaries = reports.filter(|report| report.primary.as_ref() == Some(&report.node));
         let primary = primaries.max_by_key(|report| report.epoch).cloned();
         let mut round = 1;
         loop {
-            let fault_of = |(member, reply): &(MemberId, Reply)| {
-                Some((*member, fault(reply, primary.as_ref())?))
+            let fault_of = |(member, reply): &(RosterEntry, Reply)| {
+                Some((member.id, fault(reply, primary.as_ref())?))
             };
             let faults: Vec<_> = replies.iter().filter_map(fault_of).collect();
-            if members.others() - faults.len() > own.profile.members.len() / 2 {
+            if replies.len() - faults.len() > own.profile.members.len() / 2 {
                 return Ok(());
             }
             if round == ROUNDS || faults.iter().all(|(_, fault)| fault != LAGGING) {
@@ -94,7 +96,7 @@ impl Survey {
             tokio::time::sleep(ROUND_INTERVAL).await;
             let responsive: Vec<_> = replies
                 .extract_if(.., |(_, reply)| reply.is_response())
-                .map(|(id, _)| id)
+                .map(|(member, _)| member)
                 .collect();
             replies.extend(join_all(responsive.into_iter().map(request)).await);
         }

@@ -7,7 +7,7 @@ use chassis::Context;
 use chassis::problem::chain;
 use futures_util::StreamExt as _;
 use runtime::Spawn as _;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use super::diagnosis::{self, OwnAddress};
 use super::static_primary::{Claimant, objection};
@@ -15,7 +15,8 @@ use super::{Findings, Peer, Survey, is_in_working_group};
 use crate::config::Settings;
 use crate::data_dir::DataDir;
 use crate::driver::{Input, RoleChange};
-use crate::peer::report::{Mode, Report, query_all};
+use crate::membership::RosterEntry;
+use crate::peer::report::{Mode, Reply, Report, query_all};
 use crate::view::{RoleState, View};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -29,9 +30,9 @@ const STARTUP_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(crate) struct SurveyTask {
     survey: Survey,
-    inbox: mpsc::Sender<Input>,
     dir: DataDir,
     address: OwnAddress,
+    /// The contacts of the roster.
     peers: Vec<Peer>,
     /// See [`Claimant`].
     was_primary: bool,
@@ -50,24 +51,21 @@ impl SurveyTask {
     pub(crate) fn new(
         context: &Context<Settings>,
         survey: Survey,
-        inbox: mpsc::Sender<Input>,
         dir: DataDir,
         was_primary: bool,
     ) -> Self {
         let replication = &context.config.replication;
         let own = replication.members.iter().find(|member| member.name == context.node);
         let url = own.map(|member| member.peer_url.clone());
-        let others = replication.others(&context.node);
         let log = survey.profile().log;
         let has_committed = log.committed_history().is_some() && log.commit.epoch == log.last.epoch;
         survey.state().replaces = dir.replaced_histories();
         Self {
             is_filling: survey.view().is_filling,
             survey,
-            inbox,
             dir,
             address: OwnAddress { listen: context.peer_listen, url },
-            peers: others.iter().map(|member| Peer::new(&member.name, &member.peer_url)).collect(),
+            peers: Vec::new(),
             was_primary,
             is_incumbent: was_primary && has_committed,
             troubled_rounds: 0,
@@ -94,6 +92,7 @@ impl SurveyTask {
     /// Runs until this node is fenced, and returns the reason.
     async fn run(mut self, first_round: oneshot::Sender<()>) -> String {
         let mut first_round = Some(first_round);
+        let mut rosters = self.survey.shared.members.membership.subscribe();
         loop {
             if let Err(member) = self.collect(first_round.is_some()).await {
                 let reason = self.dir.fence(&member);
@@ -105,19 +104,21 @@ impl SurveyTask {
             self.update_manifest().await;
             drop(first_round.take());
             let is_urgent = self.troubled_rounds > 0 || self.dir.is_changing_members();
-            tokio::time::sleep(if is_urgent { SHORT_INTERVAL } else { INTERVAL }).await;
+            self.search_unreachable().await;
+            let interval = if is_urgent { SHORT_INTERVAL } else { INTERVAL };
+            let _ = tokio::time::timeout(interval, rosters.changed()).await;
         }
     }
 
     /// Requests all reports. The error names a member that has replaced this node's history.
     async fn collect(&mut self, is_first_round: bool) -> Result<(), String> {
+        self.update_peers();
         // A member verifies a sender by calling back, which must wait until startup has finished.
         let members = &self.survey.shared.members;
         let members = if is_first_round { members.anonymous() } else { members.clone() };
         let mut replies = query_all(&members);
         while let Some((member, reply)) = replies.next().await {
             if let Some(report) = reply.report() {
-                self.survey.state().instances.insert(member, report.profile.process.instance);
                 let history = self.survey.view().history();
                 if history.is_some_and(|history| report.replaces.contains(&history.to_string())) {
                     return Err(report.node.clone());
@@ -126,38 +127,97 @@ impl SurveyTask {
                     self.dir.add_replaced(report.replaces.iter().cloned());
                 }
             }
-            self.survey.record_redis_listeners(member, &reply);
-            self.survey.record_copies(member, &reply);
-            self.survey.record_release(member, &reply);
-            self.peers[member.0 as usize].record(reply);
+            self.record(&member, reply);
         }
         self.survey.state().replaces = self.dir.replaced_histories();
         self.survey.shared.features.end_round();
         Ok(())
     }
 
+    /// Follows the roster. A member keeps its replies while it keeps its address.
+    fn update_peers(&mut self) {
+        let roster = self.survey.shared.members.roster();
+        self.survey.state().forget_removed(&roster);
+        let mut known = std::mem::take(&mut self.peers);
+        for RosterEntry { name, peer_url, .. } in roster.contacts() {
+            let at = known.iter().position(|peer| peer.name == *name && peer.url == *peer_url);
+            self.peers
+                .push(at.map_or_else(|| Peer::new(name, peer_url), |at| known.swap_remove(at)));
+        }
+    }
+
+    fn record(&mut self, member: &RosterEntry, reply: Reply) {
+        let survey = &self.survey;
+        if let Some(report) = reply.report() {
+            let process = &report.profile.process;
+            survey.state().record_instance(member, process.instance);
+            survey.shared.members.membership.record_announced(&member.name, &process.peer_url);
+            survey.record_own_move(report);
+            // A node without data ignores the remains of a group that a restore has replaced.
+            if report.primary.is_some() || survey.view().cluster_id().is_some() {
+                survey.learn_members(&report.profile);
+            }
+        }
+        if !member.is_learner {
+            survey.record_redis_listeners(member.id, &reply);
+        }
+        survey.record_copies(member.id, &reply);
+        survey.record_release(&member.name, &reply);
+        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.name == member.name) {
+            peer.record(reply);
+        }
+    }
+
+    /// Returns the peers that count toward a majority.
+    fn voters(&self) -> Vec<Peer> {
+        let roster = self.survey.shared.members.roster();
+        let is_voter = |peer: &&Peer| roster.other_voters().any(|voter| voter.name == peer.name);
+        self.peers.iter().filter(is_voter).cloned().collect()
+    }
+
+    async fn search_unreachable(&self) {
+        let roster = self.survey.shared.members.roster();
+        let reports: Vec<_> = self.peers.iter().filter_map(|peer| peer.reply.report()).collect();
+        for peer in &self.peers {
+            if !peer.reply.is_response()
+                && let Some(member) = roster.find(&peer.name)
+                && member.peer_url == peer.url
+            {
+                self.survey.search(member, &reports).await;
+            }
+        }
+    }
+
     /// Starts or stops this node's term as the static primary. Returns why it accepts no writes.
     async fn supervise_static_primary(&mut self) -> Option<String> {
         let own = self.survey.report();
-        if own.mode != Mode::StaticPrimary || self.peers.is_empty() {
+        if own.mode != Mode::StaticPrimary || (self.peers.is_empty() && own.primary.is_some()) {
             return None;
         }
+        if !self.survey.shared.members.roster().is_voter() {
+            return Some(
+                "this node has no vote, so it cannot be the primary; restart it with \
+                 replication.role = \"replica\""
+                    .to_owned(),
+            );
+        }
+        let voters = self.voters();
         self.is_incumbent |= own.has_quorum;
         let claimant = Claimant {
             report: &own,
             was_primary: self.was_primary,
             is_incumbent: self.is_incumbent,
         };
-        if let Some(objection) = objection(claimant, &self.peers) {
+        if let Some(objection) = objection(claimant, &voters) {
             if own.primary.is_some() {
-                let _ = self.inbox.send(Input::Role(RoleChange::StepDown)).await;
+                let _ = self.survey.shared.inbox.send(Input::Role(RoleChange::StepDown)).await;
             }
             return Some(objection.to_string());
         }
         // A fenced primary has a successor unless every member reports otherwise.
         let is_fenced =
             matches!(self.survey.view().role_state, RoleState::Primary { fenced_by: Some(_), .. });
-        let all_reported = self.peers.iter().all(|peer| peer.reply.report().is_some());
+        let all_reported = voters.iter().all(|peer| peer.reply.report().is_some());
         if own.primary.is_none() && (!is_fenced || all_reported) {
             self.appoint(&own).await;
         }
@@ -173,7 +233,8 @@ impl SurveyTask {
         };
         let after = reports.filter(can_follow).map(|report| report.epoch).fold(own.epoch, Ord::max);
         let (reply, appointed) = oneshot::channel();
-        let _ = self.inbox.send(Input::Role(RoleChange::Appoint { after, reply })).await;
+        let _ =
+            self.survey.shared.inbox.send(Input::Role(RoleChange::Appoint { after, reply })).await;
         if appointed.await == Ok(true) {
             self.was_primary = true;
             let mut view = self.survey.shared.view.clone();
@@ -191,10 +252,16 @@ impl SurveyTask {
         let is_lasting = self.troubled_rounds >= GRACE_ROUNDS;
         let mut warnings = diagnosis::warnings(&own, &self.address, &self.peers);
         warnings.extend(self.survey.release_warnings());
+        warnings.extend(self.survey.check_learners(&own, &self.peers));
         let findings = Findings {
             objection,
-            fault: diagnosis::fault(&own, &self.peers).filter(|_| own.primary.is_none()),
-            isolation: diagnosis::isolation(&self.address, &self.peers).filter(|_| is_lasting),
+            fault: self
+                .survey
+                .exclusion()
+                .or_else(|| diagnosis::fault(&own, &self.peers))
+                .filter(|_| own.primary.is_none()),
+            isolation: diagnosis::isolation(&self.address, &self.voters()).filter(|_| is_lasting),
+            disagreeing_member: diagnosis::disagreeing_member(&own, &self.peers),
             warnings,
         };
         let fault = findings.objection.as_ref().or(findings.fault.as_ref().filter(|_| is_lasting));
@@ -216,7 +283,11 @@ impl SurveyTask {
         let own = self.survey.report();
         if let Some(history) = own.profile.log.committed_history() {
             self.dir.set_history(history.to_string());
+            if let Some(list) = &own.profile.committed_list {
+                self.dir.record_member_list(list);
+            }
         }
+        self.dir.record_addresses(self.survey.shared.members.roster().addresses());
         self.dir.record_member_levels(&own.member_levels);
         if self.is_filling && !own.is_filling {
             self.is_filling = false;

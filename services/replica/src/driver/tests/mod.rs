@@ -1,5 +1,6 @@
 //! Drives a primary one iteration at a time. The test decides when the driver learns of a sync.
 
+mod members;
 mod read_time;
 mod redis_misses;
 
@@ -23,7 +24,7 @@ use super::turn::{TURN_WRITES_MAX, TURNS_IN_FLIGHT_MAX};
 use super::{
     BURST_BYTES, Driver, DriverHandle, Input, PauseStatus, Proposal, RoleChange, Switchover, Wakeup,
 };
-use crate::config::Settings;
+use crate::config::{Member, Settings};
 use crate::data_dir::DataDir;
 use crate::log;
 use crate::log::annotation::Annotation;
@@ -74,14 +75,19 @@ fn is_evaluated(write: &PendingWrite) -> bool {
     write.accepted.get().is_some()
 }
 
+fn member(name: &str) -> Member {
+    let url = format!("http://{name}:6300");
+    Member { name: name.to_owned(), url, peer_url: format!("http://{name}:6301") }
+}
+
 fn open_driver(dir: &TempDir) -> (Driver, DriverHandle) {
     let mut config = Settings::default();
     config.base.data_dir = dir.path().to_owned();
     let mut data_dir = DataDir::load(&config).unwrap();
     let bus = Bus::new(config.redis.event_flags(), &Registry::default());
-    let name = config.base.node.clone();
+    let own = member(&config.base.node);
 
-    super::open(Arc::new(config), name, Clock::manual(1_000), bus, &mut data_dir).unwrap()
+    super::open(Arc::new(config), &own, Clock::manual(1_000), bus, &mut data_dir).unwrap()
 }
 
 impl Node {
@@ -267,7 +273,7 @@ async fn demotion_rejects_open_turn() {
 #[tokio::test]
 async fn fencing_rejects_open_turn() {
     let mut node = Node::start().await;
-    node.driver.as_primary.replicas.push("successor".into());
+    node.driver.as_primary.replicas.insert("successor".into(), MemberId(1));
     let mut submitted = node.put("a", 1).await;
     let mut open = node.put("b", 1).await;
     node.driver.append_shared(vec![change("c", 1)]).unwrap();
@@ -302,7 +308,7 @@ async fn shutdown_rejects_open_turn_and_leaves_submitted_one_unknown() {
 #[tokio::test]
 async fn switchover_completes_submitted_turn_and_rejects_open_one() {
     let mut node = Node::start().await;
-    node.driver.as_primary.replicas.push("successor".into());
+    node.driver.as_primary.replicas.insert("successor".into(), MemberId(1));
     let mut submitted = node.put("a", 1).await;
     let mut open = node.put("b", 1).await;
     let deadline = node.driver.clock.now() + node.driver.config.replication.wait_timeout();

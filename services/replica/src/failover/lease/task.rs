@@ -13,8 +13,9 @@ use tokio_util::sync::CancellationToken;
 use super::holder::LeaseHolder;
 use super::key::{KeyState, LeaseKey};
 use super::{Lease, LeaseState, LeaseTiming};
-use crate::config::{Failover, Member, Settings};
+use crate::config::{Failover, Settings};
 use crate::failover::promotion::{ElectionOutlook, Promotion};
+use crate::membership::{Membership, own_member};
 use crate::peer::is_refused;
 use crate::view::{NodeStatus, RoleState, View};
 
@@ -68,7 +69,7 @@ impl NodeState {
 
 pub(crate) struct LeaseTask {
     key: LeaseKey,
-    others: Vec<Member>,
+    membership: Membership,
     promotion: Promotion,
     view: watch::Receiver<Arc<View>>,
     status: watch::Receiver<NodeStatus>,
@@ -92,6 +93,7 @@ impl LeaseTask {
     pub(crate) fn configured(
         context: &Context<Settings>,
         promotion: &Promotion,
+        membership: &Membership,
         view: &watch::Receiver<Arc<View>>,
         status: &watch::Receiver<NodeStatus>,
     ) -> Result<Option<(Self, Lease)>, StartError> {
@@ -104,8 +106,7 @@ impl LeaseTask {
         let Some(etcd) = coordinator.client(context)? else {
             return Ok(None);
         };
-        let own = replication.members.iter().find(|member| member.name == context.node);
-        let url = own.map(|member| member.url.clone()).unwrap_or_default();
+        let url = own_member(context).url;
         let key = LeaseKey::new(
             etcd,
             replication.lease_key(),
@@ -119,7 +120,7 @@ impl LeaseTask {
         let task = Self {
             holder: LeaseHolder::new(Arc::clone(&key.node), state),
             key,
-            others: replication.others(&context.node),
+            membership: membership.clone(),
             promotion: promotion.clone(),
             view: view.clone(),
             status: status.clone(),
@@ -340,7 +341,8 @@ impl LeaseTask {
             // Left from before a restart, or from a request whose response was lost.
             return true;
         }
-        match self.others.iter().find(|member| *member.name == **holder) {
+        let roster = self.membership.roster();
+        match roster.find(holder) {
             // The lease of an exited process need not expire first.
             Some(member) => is_refused(&member.peer_url, self.key.timing.shortcut_timeout()).await,
             None => false,

@@ -57,7 +57,7 @@ impl Promotion {
         let Some(successor) = healthy.max_by_key(|status| status.last) else { return Ok(()) };
         let to = self.members.name(successor.member);
         tracing::warn!(to, "the primary's disk is stalled or full; switching over");
-        self.switch_over(Some(to), self.clock.now() + SWITCHOVER_TIMEOUT).await.map(drop)
+        self.switch_over(Some(&to), self.clock.now() + SWITCHOVER_TIMEOUT).await.map(drop)
     }
 
     /// Resolves when a switchover to `to` should stop waiting for this node's disk: during a stall,
@@ -70,13 +70,9 @@ impl Promotion {
         };
         let overtaken = async {
             sleep(limit / 2).await;
-            let member = self.members.all().position(|member| self.members.name(member) == to)?;
+            let member = self.members.roster().find(to)?.id;
             let mut views = self.view.clone();
-            let has_all = views.wait_for(|view| {
-                view.confirmed()
-                    .get(member)
-                    .is_some_and(|confirmed| confirmed.durable >= view.head.index())
-            });
+            let has_all = views.wait_for(|view| view.durable_on(member) >= Some(view.head.index()));
             has_all.await.ok().map(drop)
         };
         tokio::select! {

@@ -47,6 +47,11 @@ pub(crate) enum PromotionError {
     )]
     NotElecting,
     #[error(
+        "`{0}` has no vote, because it is still catching up or has been removed; choose another \
+         member of `quartet replica member list`"
+    )]
+    NotVoter(String),
+    #[error(
         "member `{member}` has newer writes, up to {position}, that may have been acknowledged; \
          promote it instead"
     )]
@@ -156,6 +161,15 @@ impl Promotion {
         self.members.elects()
     }
 
+    /// Returns the other voters, if this node is a voter of the same list.
+    fn electorate(&self) -> Result<Vec<MemberId>> {
+        let roster = self.members.roster();
+        if !roster.is_voter() {
+            return Err(PromotionError::NotVoter(self.members.node.clone()));
+        }
+        Ok(roster.other_voters().map(|voter| voter.id).collect())
+    }
+
     /// Makes this node the primary. A healthy primary switches over first, so that no write fails.
     pub(crate) async fn promote(&self, deadline: Instant) -> Result<Epoch> {
         if !self.elects() {
@@ -168,6 +182,7 @@ impl Promotion {
         if let Some(epoch) = self.confirmed_epoch(deadline).await? {
             return Ok(epoch);
         }
+        self.electorate()?;
         self.recover_epoch().await?;
         // A switchover needs only the primary and a majority, and must not wait for a slow member.
         let statuses = self.poll_until(STRAGGLER_TIMEOUT, |status| status.leads).await;
@@ -212,6 +227,9 @@ impl Promotion {
             Some(to) if !self.members.contains(to) => {
                 return Err(PromotionError::UnknownMember(to.to_owned()));
             }
+            Some(to) if self.members.roster().is_learner(to) => {
+                return Err(PromotionError::NotVoter(to.to_owned()));
+            }
             _ => (),
         }
         let mut statuses = self.poll_members().await;
@@ -221,7 +239,7 @@ impl Promotion {
         for status in statuses {
             match self.request(status.member, |wait_ms| MemberOp::Lead { wait_ms }, deadline).await
             {
-                Ok(()) => return Ok(self.members.name(status.member).to_owned()),
+                Ok(()) => return Ok(self.members.name(status.member)),
                 Err(detail) => reason = detail,
             }
         }
@@ -235,15 +253,15 @@ impl Promotion {
             return self.switch_over(None, deadline).await;
         }
         let mut candidates = self.poll_members().await;
-        candidates.retain(|status| Some(self.members.name(status.member)) != primary);
+        candidates.retain(|status| Some(self.members.name(status.member).as_str()) != primary);
         let best_other = candidates.iter().max_by_key(|status| (!status.is_impaired, status.last));
         let own_rank = {
             let view = self.view.borrow();
             let is_impaired = self.disk.is_impaired() || view.failure().is_some();
-            (!is_impaired, view.visible)
+            (!is_impaired && self.members.roster().is_voter(), view.visible)
         };
         let better = best_other.filter(|status| (!status.is_impaired, status.last) > own_rank);
-        let successor = better.map(|status| self.members.name(status.member).to_owned());
+        let successor = better.map(|status| self.members.name(status.member));
         self.promote_any(successor, deadline).await
     }
 
@@ -312,8 +330,16 @@ impl Promotion {
             let Ok(Some((member, reply))) = timeout(limit, replies.recv()).await else {
                 return statuses;
             };
-            if let MemberReply::Status { epoch, last, leads, follows, runs, filling, impaired } =
-                reply
+            if let MemberReply::Status {
+                epoch,
+                last,
+                leads,
+                follows,
+                runs,
+                filling,
+                impaired,
+                ..
+            } = reply
             {
                 let epoch = Epoch(epoch);
                 let last = from_wire(last);
@@ -335,7 +361,7 @@ impl Promotion {
     /// current epoch.
     fn may_win(&self, statuses: &[MemberStatus]) -> Result<()> {
         let own = own_promise(&self.view.borrow());
-        let mut trial = Candidacy::new(Epoch::default(), own, self.members.others());
+        let mut trial = Candidacy::new(Epoch::default(), own, self.electorate()?.len());
         for status in statuses {
             let MemberStatus { last, is_filling, .. } = *status;
             trial.promised(status.member, PromiseReply { last, is_filling });
@@ -355,7 +381,7 @@ impl Promotion {
     }
 
     fn behind(&self, member: MemberId, position: Position) -> PromotionError {
-        PromotionError::Behind { member: self.members.name(member).to_owned(), position }
+        PromotionError::Behind { member: self.members.name(member), position }
     }
 
     fn no_majority(&self, others: usize) -> PromotionError {
@@ -377,10 +403,7 @@ impl Promotion {
                     continue;
                 }
             };
-            match self
-                .collect_promises(Candidacy::new(epoch, own, self.members.others()), deadline)
-                .await?
-            {
+            match self.collect_promises(epoch, own, deadline).await? {
                 Ok(grant) => return self.lead(grant, deadline).await,
                 Err(newer) => newest = newer.max(epoch),
             }
@@ -391,11 +414,14 @@ impl Promotion {
     /// Collects promises for one epoch. If the campaign is lost, returns the newest epoch seen.
     async fn collect_promises(
         &self,
-        mut candidacy: Candidacy,
+        epoch: Epoch,
+        own: PromiseReply,
         deadline: Instant,
     ) -> Result<Result<QuorumGrant, Epoch>> {
-        let epoch = candidacy.epoch();
-        let mut replies = self.members.broadcast(MemberOp::Promise { epoch: epoch.0 });
+        // Until this node's own promise, its log could still receive another list.
+        let voters = self.electorate()?;
+        let mut candidacy = Candidacy::new(epoch, own, voters.len());
+        let mut replies = self.members.multicast(&voters, MemberOp::Promise { epoch: epoch.0 });
         let mut newest = epoch;
         let mut responded = 0;
         loop {
@@ -499,8 +525,19 @@ impl Promotion {
                 let impaired =
                     self.disk.is_impaired() || view.failure().is_some() || self.is_stopping();
                 let epoch = view.epoch.0;
-                MemberReply::Status { epoch, last, leads, follows, runs, filling, impaired }
+                let committed_list = self.members.roster().committed().version;
+                MemberReply::Status {
+                    epoch,
+                    last,
+                    leads,
+                    follows,
+                    runs,
+                    filling,
+                    impaired,
+                    committed_list,
+                }
             }
+            MemberOp::ConfirmLearner => self.confirm_learner(&request.from).await,
             MemberOp::Promise { epoch } => match self.promise(Epoch(epoch)).await {
                 Ok(Ok(PromiseReply { last, is_filling })) => {
                     MemberReply::Promised { last: to_wire(last), filling: is_filling }

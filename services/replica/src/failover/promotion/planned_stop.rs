@@ -69,11 +69,8 @@ impl Promotion {
         if view.role != Role::Primary {
             return None;
         }
-        let confirmed = view.confirmed();
         let healthy = statuses.iter().filter(|status| can_take_over(status));
-        healthy
-            .map(|status| status.member)
-            .min_by_key(|member| Reverse(confirmed[member.0 as usize].durable))
+        healthy.map(|status| status.member).min_by_key(|member| Reverse(view.durable_on(*member)))
     }
 }
 
