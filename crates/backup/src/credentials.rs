@@ -30,7 +30,9 @@ pub(crate) struct ClientFactory {
 
 impl ClientFactory {
     pub(crate) fn new(shared: &SharedArgs) -> anyhow::Result<Self> {
-        let config = shared.client_config()?;
+        let mut config = shared.client_config()?;
+        // A listing of live keys can have the largest Redis string.
+        config.max_reply_bytes = archive::partial::MAX_ITEM_BYTES;
         FILES.watch_tls("--ca-file", &config.trust);
         FILES.watch_client_certificate("--cert-file", &config.trust);
         let token = shared.open_token_file()?;

@@ -4,6 +4,7 @@ pub(crate) mod list;
 pub(crate) mod operations;
 pub(crate) mod prune;
 pub(crate) mod restore;
+pub(crate) mod undo;
 pub(crate) mod verify;
 
 use anyhow::Result;

@@ -5,12 +5,12 @@ use std::collections::HashSet;
 use anyhow::Result;
 use archive::{Frame, Operation, Target};
 use cli::companion::SharedArgs;
-use cli::output::{Output, Table, note};
+use cli::output::{Output, Table, note, say};
 use erased::SortErased as _;
 use serde::Serialize;
 use telemetry::escape;
 
-use super::ArchiveArgs;
+use super::{ArchiveArgs, undo};
 use crate::catalog::{Catalog, Set};
 use crate::clock;
 use crate::format::{self, BatchHeader, layout};
@@ -66,9 +66,22 @@ pub(crate) struct OperationRow {
     cluster: String,
     /// The value of `--until` that restores the state before the operation, if the archive has it.
     pub(crate) until: Option<String>,
+    /// The `restore-into` command that brings back the removed data, if there is one.
+    command: Option<String>,
 }
 
 impl OperationRow {
+    fn undo_command(&self, catalog: &Catalog, common_options: &[String]) -> Option<String> {
+        let mut options = common_options.to_vec();
+        // Another cluster can reach the same position later.
+        if catalog.sets.iter().any(|set| set.history() != self.cluster) {
+            options.push(undo::option("cluster", &self.cluster));
+        }
+        options.push(undo::option("until", self.until.as_deref()?));
+        options.push(undo::part_options(&self.kind, &self.object)?);
+        Some(format!("quartet backup restore-into {}", options.join(" ")))
+    }
+
     /// Returns the fields that do not depend on the set in which the operation was found.
     fn identity(&self) -> Self {
         Self { until: None, ..self.clone() }
@@ -78,7 +91,16 @@ impl OperationRow {
 pub(crate) async fn run(args: OperationsArgs, shared: &SharedArgs) -> Result<()> {
     let repository = args.archive.open(shared).await?;
     let catalog = Catalog::load_existing(&repository).await?;
-    let rows = search(&repository, &catalog, &args.filter).await?;
+    let mut rows = search(&repository, &catalog, &args.filter).await?;
+    let mut common_options = vec![undo::archive_option(&args.archive.from)];
+    let endpoints: Vec<_> =
+        shared.endpoints().unwrap_or_default().iter().map(ToString::to_string).collect();
+    if !endpoints.is_empty() {
+        common_options.push(undo::option("endpoint", &endpoints.join(",")));
+    }
+    for row in &mut rows {
+        row.command = row.undo_command(&catalog, &common_options);
+    }
     match args.archive.output(shared) {
         Output::Json => Output::Json.json(&serde_json::json!({ "operations": rows }))?,
         Output::Table if rows.is_empty() => note!("found no destructive operation"),
@@ -106,6 +128,13 @@ fn print(rows: &[OperationRow]) {
         ]);
     }
     table.print();
+    let commands: Vec<_> = rows.iter().filter_map(|row| row.command.as_deref()).collect();
+    if !commands.is_empty() {
+        say!("to restore the removed data into the live cluster:");
+    }
+    for command in commands {
+        say!("  {command}");
+    }
 }
 
 /// Returns the newest operations that match, oldest first.
@@ -186,5 +215,6 @@ fn row(catalog: &Catalog, set: &Set, operation: Operation) -> OperationRow {
         count: operation.count,
         cluster: set.history().to_owned(),
         until,
+        command: None,
     }
 }

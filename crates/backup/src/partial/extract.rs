@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io::{BufReader, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use archive::Target;
 use archive::extract::{Elements, Item, Part};
+use archive::partial::{Detail, MAX_ITEM_BYTES, ReplayPlan, read_up_to};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +23,8 @@ pub(super) struct Extract {
     pub(super) size_bytes: u64,
     /// The time that the replay has reached.
     pub(super) time_ms: u64,
+    /// The warnings of the replay, which name the groups that lag.
+    pub(super) warnings: Vec<String>,
     _directory: TempDir,
 }
 
@@ -42,25 +45,55 @@ impl Extract {
         let directory = directory
             .with_context(|| format!("cannot create a directory in {}", parent.display()))?;
         let path = directory.path().join("extract");
-        let request = archive::encode(part);
-        std::fs::write(&path, &request)
-            .with_context(|| format!("cannot write {}", path.display()))?;
-
         let data_dir = &directory.path().join("data");
         let service_options = &["--extract".into(), path.clone().into()];
-        let restore = Restore { repository, set, until, data_dir, service_options, stop };
-        restore.run_with(OnStop::Kill).await?;
-        // This frees the space early. The directory's own removal gets whatever remains.
+        let restore = || Restore { repository, set, until, data_dir, service_options, stop };
+        let mut extract = Self {
+            path,
+            start: 0,
+            size_bytes: 0,
+            time_ms: 0,
+            warnings: Vec::new(),
+            _directory: directory,
+        };
+        if let Some(plan) = Box::pin(extract.fill(restore(), part, None)).await? {
+            let next_plan = Box::pin(extract.fill(restore(), part, Some(&plan))).await?;
+            ensure!(next_plan.is_none(), "the second replay of the archive is incomplete");
+        }
+        Ok(extract)
+    }
+
+    /// Replays the archive once. Returns a plan if the service needs a second replay.
+    async fn fill(
+        &mut self,
+        restore: Restore<'_>,
+        part: &Part,
+        plan: Option<&ReplayPlan>,
+    ) -> Result<Option<ReplayPlan>> {
+        let mut request = archive::encode(part).to_vec();
+        if let Some(plan) = plan {
+            request.extend_from_slice(&archive::encode(plan));
+        }
+        std::fs::write(&self.path, &request)
+            .with_context(|| format!("cannot write {}", self.path.display()))?;
+        let data_dir = restore.data_dir;
+        let output = restore.run_with(OnStop::Kill, plan).await?;
+        // Not every replay creates the directory.
         let _ = std::fs::remove_dir_all(data_dir);
 
-        let size_bytes = std::fs::metadata(&path)?.len();
-        let start = request.len() as u64;
-        let mut extract = Self { path, start, size_bytes, time_ms: 0, _directory: directory };
+        let warnings = output.lines().filter_map(|line| line.strip_prefix("warning: "));
+        self.warnings = warnings.map(str::to_owned).collect();
+        self.size_bytes = std::fs::metadata(&self.path)?.len();
+        self.start = request.len() as u64;
         // No write may start before the whole file is known to be readable.
-        let mut items = extract.items()?;
-        while items.next()?.is_some() {}
-        extract.time_ms = items.time_ms;
-        Ok(extract)
+        let mut items = self.items()?;
+        while let Some(item) = items.next()? {
+            if let Item::Detail(Detail::ReplayAgain(plan)) = item {
+                return Ok(Some(plan));
+            }
+        }
+        self.time_ms = items.time_ms;
+        Ok(None)
     }
 
     pub(super) fn items(&self) -> Result<Items> {
@@ -84,7 +117,7 @@ pub(super) struct Items {
 impl Items {
     /// Returns `None` at the end, after which it must not be called.
     pub(super) fn next(&mut self) -> Result<Option<Item>> {
-        match archive::read(&mut self.file).context("cannot read the extract")? {
+        match read_up_to(&mut self.file, MAX_ITEM_BYTES).context("cannot read the extract")? {
             Item::End { time_ms } => {
                 self.time_ms = time_ms;
                 Ok(None)

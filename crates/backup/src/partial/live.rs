@@ -14,7 +14,7 @@ use crate::run::endpoints::Endpoints;
 use crate::run::source::{ServiceError, Source as _};
 use crate::service::Service;
 
-/// The time after which a request leaves a stalled node.
+/// The time after which a request leaves a stalled node. Later attempts get longer, for large values.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit of all attempts. The services remember an idempotency key for at least 5 minutes.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -79,14 +79,16 @@ impl LiveCluster {
     }
 
     async fn send(&self, call: impl Fn(&Client) -> Call) -> Result<Reply> {
-        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let started = Instant::now();
+        let deadline = started + RETRY_TIMEOUT;
         loop {
+            let attempt_timeout = ATTEMPT_TIMEOUT.max(started.elapsed() / 2);
             let index = self.current.load(Relaxed);
             // Concurrent requests identify a node one after the other, each with its own timeout.
             let client = timeout(ATTEMPT_TIMEOUT, self.endpoints.client(index)).await;
             let stalled = |_| Err(ServiceError::Failed("a node does not respond".to_owned()));
             let error = match client.unwrap_or_else(stalled) {
-                Ok(client) => match call(client).timeout(ATTEMPT_TIMEOUT).send().await {
+                Ok(client) => match call(client).timeout(attempt_timeout).send().await {
                     Ok(reply) => return Ok(reply),
                     Err(error) if error.is_transient() => anyhow!(error),
                     Err(error) => return Err(explain(error)),

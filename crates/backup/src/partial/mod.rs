@@ -80,7 +80,8 @@ pub(crate) struct RestoreIntoArgs {
     #[arg(long)]
     dry_run: bool,
 
-    /// Directory for temporary files. It needs room for the service's data plus the part. Default: TMPDIR.
+    /// Directory for temporary files. It needs room for the part twice, and for its changes since the base.
+    /// Default: TMPDIR.
     #[arg(long, value_name = "DIR")]
     temp_dir: Option<PathBuf>,
 }
@@ -198,6 +199,7 @@ pub(crate) async fn run(args: RestoreIntoArgs, shared: &SharedArgs) -> Result<()
             .context(format!("the restore is incomplete; continue it with --until {until}{action}"))
     })?;
     report.time = clock::format_time(extract.time_ms);
+    report.warnings.extend_from_slice(&extract.warnings);
     report.dry_run = args.dry_run;
     if args.archive.output(shared) == Output::Json {
         Output::Json.json(&report)?;

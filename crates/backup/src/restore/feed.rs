@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use anyhow::Result;
+use archive::partial::ReplayPlan;
 use archive::{Frame, Target};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -32,9 +33,20 @@ pub(crate) struct Feed<'a, W> {
 
 impl<W: AsyncWrite + Unpin> Feed<'_, W> {
     /// Writes the whole input. After a failure it lacks its last frame, so the service rejects it.
-    pub(crate) async fn write_all(mut self, target: &Target) -> Result<()> {
-        let set = self.set;
-        self.write_segments(&set.manifest.header.segments).await?;
+    /// With a plan, it does not read the reusable parts that the service does not need.
+    pub(crate) async fn write_all(
+        mut self,
+        target: &Target,
+        plan: Option<&ReplayPlan>,
+    ) -> Result<()> {
+        let mut segments = self.set.manifest.header.segments.clone();
+        if let Some(plan) = plan {
+            let is_needed = |name: &str| {
+                plan.part_prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()))
+            };
+            segments.retain(|segment| segment.reusable_part.as_deref().is_none_or(is_needed));
+        }
+        self.write_segments(&segments).await?;
         self.write_changes(target).await?;
         self.write(&archive::encode(&Frame::End)).await
     }

@@ -10,6 +10,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result, bail};
 use archive::Target;
+use archive::partial::ReplayPlan;
 use cli::output::note;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
@@ -49,19 +50,23 @@ pub(crate) enum OnStop {
 impl Restore<'_> {
     /// Restores, and returns the summary that the service has printed.
     pub(crate) async fn run(self) -> Result<String> {
-        self.run_with(OnStop::Wait).await
+        self.run_with(OnStop::Wait, None).await
     }
 
-    pub(crate) async fn run_with(self, on_stop: OnStop) -> Result<String> {
+    pub(crate) async fn run_with(
+        self,
+        on_stop: OnStop,
+        plan: Option<&ReplayPlan>,
+    ) -> Result<String> {
         let lease = protect(self.repository, self.set).await?;
-        let outcome = self.pipe_to_service(on_stop).await;
+        let outcome = self.pipe_to_service(on_stop, plan).await;
         if let Some(lease) = lease {
             lease.release().await;
         }
         outcome.with_context(|| format!("cannot restore to {}", describe(self.until)))
     }
 
-    async fn pipe_to_service(&self, on_stop: OnStop) -> Result<String> {
+    async fn pipe_to_service(&self, on_stop: OnStop, plan: Option<&ReplayPlan>) -> Result<String> {
         let program = service_of(self.set)?.program();
         let mut child = self.spawn(&program)?;
         let output = child.stdin.take().expect("standard input is a pipe");
@@ -69,7 +74,7 @@ impl Restore<'_> {
         let feed =
             Feed { repository: self.repository, set: self.set, output, progress: &mut progress };
         // The feed closes the pipe when it ends, and the service then cleans up after itself.
-        let feed = self.stop.run_until_cancelled(Box::pin(feed.write_all(self.until)));
+        let feed = self.stop.run_until_cancelled(Box::pin(feed.write_all(self.until, plan)));
         let stdout = read_all(child.stdout.take().expect("standard output is a pipe"));
         let stderr = read_all(child.stderr.take().expect("standard error is a pipe"));
         let exit = async {

@@ -136,7 +136,7 @@ impl Fixture {
         let mut input = Vec::new();
         let progress = &mut Progress::new("restoring", 0);
         let feed = Feed { repository: &self.repository, set, output: &mut input, progress };
-        if let Err(error) = feed.write_all(target).await {
+        if let Err(error) = feed.write_all(target, None).await {
             assert!(replay(&input, &Target::Latest).is_err(), "a service would accept the input");
             return Err(error);
         }

@@ -9,12 +9,20 @@ use client::http::{Method, Path, Query};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{KeyPut, KeyWrite, Leases, LiveKey, LivePage};
+use super::{KeyPut, KeyWrite, LiveKey, LivePage, consul};
 use crate::partial::live::LiveCluster;
 use crate::partial::report::printable;
 
 /// The shortest TTL of a new lease, which must outlast the write of its keys.
 const MIN_LEASE_SECONDS: u64 = 5;
+
+/// The leases of the restored keys. Keys that shared a lease share one again.
+pub(super) struct Leases {
+    /// A key gets its archived lease if that still exists.
+    pub(super) reuses_archived: bool,
+    /// The new leases, by the IDs of the archived ones.
+    pub(super) granted: HashMap<i64, LeaseId>,
+}
 
 #[derive(Deserialize)]
 struct KeyPage {
@@ -31,8 +39,9 @@ pub(super) async fn list(live: &LiveCluster, query: Query) -> Result<LivePage> {
         record.key = listed.key.decode()?;
         record.value = listed.value.map(|value| value.decode()).transpose()?.unwrap_or_default();
         record.lease_id = listed.lease.map(|lease| lease.0);
-        keys.push(LiveKey { record, version: listed.mod_revision.to_string() });
+        keys.push(LiveKey { record, version: listed.mod_revision.to_string(), consul_flags: None });
     }
+    consul::add_flags(live, &mut keys).await?;
     Ok(LivePage { keys, cursor })
 }
 
@@ -40,7 +49,7 @@ pub(super) async fn list(live: &LiveCluster, query: Query) -> Result<LivePage> {
 pub(super) async fn write(
     live: &LiveCluster,
     writes: &[KeyWrite],
-    leases: Leases,
+    leases: &mut Leases,
 ) -> Result<Vec<bool>> {
     let mut live_leases = HashMap::new();
     for write in writes {
@@ -61,16 +70,25 @@ pub(super) async fn write(
     Ok(applied)
 }
 
-async fn live_lease(live: &LiveCluster, id: i64, seconds: u64, leases: Leases) -> Result<LeaseId> {
-    if leases == Leases::Reuse
-        && let Some(lease) = live.find::<Lease>(&Path::fill(LEASE, &[&id.to_string()])?).await?
+async fn live_lease(
+    live: &LiveCluster,
+    id: i64,
+    seconds: u64,
+    leases: &mut Leases,
+) -> Result<LeaseId> {
+    let granted = leases.granted.get(&id).map(|lease| lease.0);
+    if let Some(live_id) = granted.or(leases.reuses_archived.then_some(id))
+        && let Some(lease) =
+            live.find::<Lease>(&Path::fill(LEASE, &[&live_id.to_string()])?).await?
         && lease.remaining_seconds > 0
     {
         return Ok(lease.id);
     }
     let request = json!({ "ttl_seconds": seconds.max(MIN_LEASE_SECONDS) });
     let reply = live.write_once(|client| client.call(Method::POST, LEASES).json(&request)).await?;
-    Ok(reply.json::<Lease>()?.id)
+    let lease: Lease = reply.json()?;
+    leases.granted.insert(id, lease.id);
+    Ok(lease.id)
 }
 
 /// Applies all writes or none.

@@ -3,16 +3,20 @@
 //! The first pass only compares. The second compares again, and writes. Memory holds one page of the
 //! listing and one batch of writes.
 
+mod consul;
 mod coordinator;
 mod replica;
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 use anyhow::{Result, ensure};
 use archive::extract::{Item, KeyRecord};
+use archive::partial::Detail;
 use bytes::Bytes;
 use client::http::Query;
+use futures_util::future::try_join_all;
 
+use self::coordinator::Leases;
 use super::report::{Report, printable};
 use super::{IfExists, Job};
 use crate::clock;
@@ -42,6 +46,8 @@ struct LiveKey {
     record: KeyRecord,
     /// Its version or revision.
     version: String,
+    /// `None` unless the key is Consul's, and the token may read its flags.
+    consul_flags: Option<u64>,
 }
 
 struct LivePage {
@@ -63,6 +69,8 @@ struct KeyPut {
     elements_at: u64,
     /// If false, the key must be absent.
     overwrites: bool,
+    /// Consul's flags, if the key needs other ones than it has.
+    consul_flags: Option<u64>,
 }
 
 impl KeyWrite {
@@ -91,10 +99,13 @@ pub(super) struct KeyRestore<'a> {
 impl KeyRestore<'_> {
     pub(super) async fn run(&self) -> Result<Report> {
         let mut plan = Pass::new(self, Phase::Compare).run().await?;
+        let hint = plan.warnings.first().map_or(
+            "`quartet backup operations` shows the time before a deletion, for --until",
+            String::as_str,
+        );
         ensure!(
             plan.archived > 0,
-            "the archive has no key with the prefix {:?} at {}; `quartet backup operations` shows \
-             the time before a deletion, for --until",
+            "the archive has no key with the prefix {:?} at {}; {hint}",
             plan.source,
             clock::format_time(self.job.extract.time_ms)
         );
@@ -112,7 +123,13 @@ impl KeyRestore<'_> {
     }
 
     fn omits(&self, key: &[u8]) -> bool {
-        self.only_first_database && key.starts_with(DATABASE_PREFIX)
+        if self.job.service == Service::Replica {
+            return self.only_first_database && key.starts_with(DATABASE_PREFIX);
+        }
+        // Consul's flags are restored with their keys.
+        self.source == self.target
+            && consul::VALUE_PREFIX.as_bytes().starts_with(&self.source)
+            && key.starts_with(consul::ATTRIBUTES_PREFIX.as_bytes())
     }
 
     async fn list(&self, cursor: Option<&str>) -> Result<LivePage> {
@@ -124,13 +141,18 @@ impl KeyRestore<'_> {
         }
     }
 
-    async fn is_unchanged(&self, put: &KeyPut, live: &KeyRecord) -> Result<bool> {
+    async fn is_unchanged(&self, put: &KeyPut, live: &LiveKey) -> Result<bool> {
+        let has_other_flags = put.consul_flags.is_some() && live.consul_flags.is_some();
+        let live = &live.record;
         let archived = &put.record;
         let has_same_expiry = match (archived.expires_at_ms, live.expires_at_ms) {
             (Some(own), Some(other)) => own.abs_diff(other) <= EXPIRY_TOLERANCE_MS,
             (own, other) => own == other,
         };
-        if !has_same_expiry || archived.lease_id.is_some() != live.lease_id.is_some() {
+        if !has_same_expiry
+            || has_other_flags
+            || archived.lease_id.is_some() != live.lease_id.is_some()
+        {
             return Ok(false);
         }
         if archived.is_header {
@@ -151,6 +173,11 @@ struct Pass<'a> {
     writes: Vec<KeyWrite>,
     write_bytes: usize,
     leased: u64,
+    leases: Leases,
+    /// Consul's flags of the next archived key.
+    next_flags: Option<u64>,
+    /// The restored keys whose flags could not be set.
+    omitted_flags: u64,
     /// The writes that were omitted because a client has written the key since the comparison.
     overtaken: u64,
     /// One of those writes was the put of an archived key.
@@ -171,6 +198,12 @@ impl<'a> Pass<'a> {
             writes: Vec::new(),
             write_bytes: 0,
             leased: 0,
+            leases: Leases {
+                reuses_archived: restore.source == restore.target,
+                granted: HashMap::new(),
+            },
+            next_flags: None,
+            omitted_flags: 0,
             overtaken: 0,
             has_omitted_put: false,
         }
@@ -188,6 +221,8 @@ impl<'a> Pass<'a> {
                 Item::Key(record) if !self.restore.omits(&record.key) => {
                     self.add_archived(record, position).await?;
                 }
+                Item::Detail(Detail::ConsulFlags(flags)) => self.next_flags = Some(flags),
+                Item::Warning(warning) => self.report.warnings.push(warning),
                 _ => (),
             }
             progress.advance(position - previous_position);
@@ -201,6 +236,12 @@ impl<'a> Pass<'a> {
                  with the time that was left, which no client renews",
                 count(self.leased, "key")
             ));
+        }
+        if self.omitted_flags > 0 {
+            self.report.warnings.push(format!(
+                "the Consul flags of {} are omitted; they need a target below {}, and a token that may \
+                 read and write {}",
+count(self.omitted_flags, "key"), consul::VALUE_PREFIX, consul::ATTRIBUTES_PREFIX));
         }
         if self.overtaken > 0 {
             let keys = count(self.overtaken, "key");
@@ -218,9 +259,9 @@ impl<'a> Pass<'a> {
         let KeyRestore { job, source, target, .. } = self.restore;
         self.report.archived += 1;
         self.report.bytes += (record.key.len() + record.value.len()) as u64;
-        if record.is_header {
-            self.report.bytes += replica::element_bytes(job.extract, elements_at)?;
-        }
+        let element_bytes =
+            if record.is_header { replica::element_bytes(job.extract, elements_at)? } else { 0 };
+        self.report.bytes += element_bytes;
         let archived_key = std::mem::take(&mut record.key);
         record.key = [target, &archived_key[source.len()..]].concat().into();
         let max_bytes = match job.service {
@@ -234,13 +275,16 @@ impl<'a> Pass<'a> {
             record.key.len()
         );
         let live = self.take_live(Some(&record.key)).await?;
+        let live_flags = live.as_ref().and_then(|live| live.consul_flags).unwrap_or_default();
+        let consul_flags = self.next_flags.take().filter(|flags| *flags != live_flags);
         if record.expires_at_ms.is_some_and(|at_ms| at_ms <= clock::now_ms()) {
             self.report.expired += 1;
             return Ok(());
         }
-        let put = KeyPut { record, elements_at, overwrites: job.if_exists == IfExists::Replace };
+        let overwrites = job.if_exists == IfExists::Replace;
+        let put = KeyPut { record, elements_at, overwrites, consul_flags };
         if let Some(live) = live {
-            if self.restore.is_unchanged(&put, &live.record).await? {
+            if self.restore.is_unchanged(&put, &live).await? {
                 self.report.unchanged += 1;
                 return Ok(());
             }
@@ -256,7 +300,12 @@ impl<'a> Pass<'a> {
         }
         self.leased += u64::from(put.record.lease_id.is_some());
         self.report.restored += 1;
-        self.push(KeyWrite::Put(put)).await
+        self.push(KeyWrite::Put(put)).await?;
+        // The writes of a batch are concurrent, and only one may hold a large element in memory.
+        if element_bytes > api::replica::MAX_VALUE_BYTES as u64 {
+            self.flush().await?;
+        }
+        Ok(())
     }
 
     /// Handles the live keys before `key` as extra ones, and returns the live key with that name.
@@ -304,12 +353,22 @@ impl<'a> Pass<'a> {
         if writes.is_empty() {
             return Ok(());
         }
-        let KeyRestore { job, source, target, .. } = self.restore;
+        let job = self.restore.job;
         let applied = match job.service {
-            Service::Replica => replica::write(*job, &writes).await?,
-            _ if source == target => coordinator::write(job.live, &writes, Leases::Reuse).await?,
-            _ => coordinator::write(job.live, &writes, Leases::Grant).await?,
+            Service::Replica => replica::write(job, &writes).await?,
+            _ => coordinator::write(job.live, &writes, &mut self.leases).await?,
         };
+        let mut flag_writes = Vec::new();
+        for (write, is_applied) in writes.iter().zip(&applied) {
+            if let KeyWrite::Put(KeyPut { record, consul_flags: Some(flags), .. }) = write
+                && *is_applied
+            {
+                flag_writes.push(consul::set_flags(job.live, &record.key, *flags));
+            }
+        }
+        for is_set in try_join_all(flag_writes).await? {
+            self.omitted_flags += u64::from(!is_set);
+        }
         for (write, _) in writes.iter().zip(applied).filter(|(_, is_applied)| !is_applied) {
             self.overtaken += 1;
             match write {
@@ -322,13 +381,4 @@ impl<'a> Pass<'a> {
         }
         Ok(())
     }
-}
-
-/// The leases of the coordinator's restored keys.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Leases {
-    /// A key gets its archived lease if that still exists.
-    Reuse,
-    /// A key gets a new lease.
-    Grant,
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use api::broker::{CONSUMER_GROUP, CONSUMER_GROUP_RESET, ConsumerGroup, SEEK, SUBSCRIPTION};
-use archive::extract::Consumer;
+use archive::extract::{Consumer, Item, MessageImport};
+use archive::partial::{Detail, GroupOffset, TopicImport};
 use client::http::{Client, Method, Path};
 use serde_json::{Value, json};
 
-use super::{MessageRestore, PartitionCopy, drop_missing_dead_letter_queue};
+use super::{MessageRestore, PartitionCopy, drop_missing_dead_letter_queue, rejection_of};
 use crate::partial::live::is_rejection;
 use crate::partial::report::Report;
 
@@ -21,6 +22,10 @@ pub(super) struct Consumers {
     pub(super) subscriptions: BTreeMap<String, Value>,
     /// The number of messages that each consumer had consumed, by partition.
     pub(super) positions: BTreeMap<Consumer, BTreeMap<u32, u64>>,
+    /// The positions of each subscription's [`Detail::Settled`] items in the extract.
+    pub(super) settled: BTreeMap<String, Vec<u64>>,
+    /// The metadata of each consumer group's offsets, by partition.
+    pub(super) metadata: BTreeMap<String, BTreeMap<u32, String>>,
 }
 
 impl Consumers {
@@ -85,8 +90,8 @@ impl Consumers {
             report.warnings.push(warning.to_owned());
         }
         for name in std::mem::take(&mut report.subscriptions) {
-            let position = self.position(&Consumer::Subscription(name.clone()), partitions);
-            match self.create_subscription(restore, &name, &position).await {
+            let created = self.create_subscription(restore, &name, partitions, report).await;
+            match created {
                 Ok(()) => report.subscriptions.push(name),
                 Err(error) if is_rejection(&error) => report.add_shortfall(format!(
                     "subscription {name:?} is missing or incomplete: {error:#}"
@@ -100,7 +105,10 @@ impl Consumers {
             let path = Path::fill(CONSUMER_GROUP_RESET, &[&name])?;
             let reset = |client: &Client| client.call(Method::POST, path.clone()).json(&request);
             match restore.job.live.write_once(reset).await {
-                Ok(_) => report.consumer_groups.push(name),
+                Ok(_) => {
+                    self.commit_metadata(restore, &name, partitions, report).await?;
+                    report.consumer_groups.push(name);
+                }
                 Err(error) if is_rejection(&error) => report.add_shortfall(format!(
                     "the offsets of consumer group {name:?} are omitted: {error:#}"
                 )),
@@ -110,23 +118,89 @@ impl Consumers {
         Ok(())
     }
 
-    /// Returns the new position of a consumer as `partition:offset,…`.
-    fn position(&self, consumer: &Consumer, partitions: &BTreeMap<u32, PartitionCopy>) -> String {
+    /// Returns the new offset of a consumer in each partition.
+    fn offsets(
+        &self,
+        consumer: &Consumer,
+        partitions: &BTreeMap<u32, PartitionCopy>,
+    ) -> Vec<(u32, u64)> {
         let mut offsets = Vec::new();
         for (number, consumed) in self.positions.get(consumer).into_iter().flatten() {
             if let Some(copy) = partitions.get(number) {
                 let skipped = if copy.is_contiguous() { *consumed } else { 0 };
-                offsets.push(format!("{number}:{}", copy.first + skipped));
+                offsets.push((*number, copy.first + skipped));
             }
         }
+        offsets
+    }
+
+    /// Returns the new position of a consumer as `partition:offset,…`.
+    fn position(&self, consumer: &Consumer, partitions: &BTreeMap<u32, PartitionCopy>) -> String {
+        let offsets = self.offsets(consumer, partitions);
+        let offsets: Vec<_> =
+            offsets.iter().map(|(number, offset)| format!("{number}:{offset}")).collect();
         offsets.join(",")
+    }
+
+    /// Commits the offsets of a group again, with the metadata that a reset cannot set.
+    async fn commit_metadata(
+        &self,
+        restore: &MessageRestore<'_>,
+        group: &str,
+        partitions: &BTreeMap<u32, PartitionCopy>,
+        report: &mut Report,
+    ) -> Result<()> {
+        let Some(by_partition) = self.metadata.get(group) else { return Ok(()) };
+        let mut offsets = Vec::new();
+        for (partition, offset) in self.offsets(&Consumer::Group(group.to_owned()), partitions) {
+            if let Some(metadata) = by_partition.get(&partition).cloned() {
+                offsets.push(GroupOffset { partition, offset, metadata });
+            }
+        }
+        let request =
+            MessageImport::TopicState(TopicImport::Commit { group: group.to_owned(), offsets });
+        if let Some(cause) = rejection_of(restore.import(&request).await)? {
+            report.warnings.push(format!(
+                "the offsets of consumer group {group:?} lack their metadata: {cause}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Settles the messages that a subscription had settled after its first unsettled one.
+    async fn settle(
+        &self,
+        restore: &MessageRestore<'_>,
+        name: &str,
+        partitions: &BTreeMap<u32, PartitionCopy>,
+        report: &mut Report,
+    ) -> Result<()> {
+        let Some(item_positions) = self.settled.get(name) else { return Ok(()) };
+        for position in item_positions {
+            let item = restore.job.extract.items_from(*position)?.next()?;
+            let Some(Item::Detail(Detail::Settled(mut settled))) = item else { continue };
+            let copy = partitions.get(&settled.partition).filter(|copy| copy.is_contiguous());
+            let Some(copy) = copy else { continue };
+            for offset in &mut settled.offsets {
+                *offset += copy.first;
+            }
+            let request = MessageImport::TopicState(TopicImport::Settle(settled));
+            if let Some(cause) = rejection_of(restore.import(&request).await)? {
+                report.warnings.push(format!(
+                    "subscription {name:?} receives some settled messages again: {cause}"
+                ));
+                break;
+            }
+        }
+        Ok(())
     }
 
     async fn create_subscription(
         &self,
         restore: &MessageRestore<'_>,
         name: &str,
-        position: &str,
+        partitions: &BTreeMap<u32, PartitionCopy>,
+        report: &mut Report,
     ) -> Result<()> {
         let live = restore.job.live;
         let path = Path::fill(SUBSCRIPTION, &[restore.target, name])?;
@@ -139,8 +213,10 @@ impl Consumers {
         live.write(|client| client.call(Method::PUT, path.clone()).json(&initial)).await?;
 
         let seek = Path::fill(SEEK, &[restore.target, name])?;
+        let position = self.position(&Consumer::Subscription(name.to_owned()), partitions);
         let request = json!({ "to": position });
         live.write_once(|client| client.call(Method::POST, seek.clone()).json(&request)).await?;
+        self.settle(restore, name, partitions, report).await?;
         if receiver.is_some() {
             live.write(|client| client.call(Method::PUT, path.clone()).json(settings)).await?;
         }

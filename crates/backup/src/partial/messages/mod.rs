@@ -4,6 +4,7 @@
 //! target. A second run therefore continues the first, while one after a purge or a deletion starts again.
 
 mod consumers;
+mod definition;
 mod routing;
 mod verify;
 
@@ -14,14 +15,17 @@ use api::broker::{PURGE, QUEUE, TOPIC, TOPIC_PURGE};
 use archive::extract::{
     Item, MessageImport, MessageImportResponse, QUEUE_IMPORT_ROUTE, TOPIC_IMPORT_ROUTE,
 };
+use archive::partial::Detail;
 use bytes::Bytes;
-use client::http::{Client, Method, Path};
+use client::http::{Call, Client, Method, Path};
+use http::StatusCode;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::consumers::Consumers;
-use self::routing::{Bindings, drop_unsafe_options};
-use super::live::{LiveCluster, is_rejection};
+use self::definition::Definition;
+use self::routing::{Routing, drop_unsafe_options};
+use super::live::{LiveCluster, is_rejection, status};
 use super::report::Report;
 use super::{IfExists, Job};
 use crate::commands::count;
@@ -82,8 +86,9 @@ impl MessageRestore<'_> {
         let source = self.source.to_owned();
         let target = self.target.to_owned();
         let mut report = Report { kind: self.noun(), source, target, ..Report::default() };
-        let (mut settings, mut consumers) = self.survey(&mut report)?;
-        let mut bindings = Bindings::take(&mut settings)?;
+        let (mut definition, mut consumers) = self.survey(&mut report)?;
+        let settings = &mut definition.settings;
+        let mut routing = Routing::take(settings)?;
         let incarnation = settings.as_object_mut().and_then(|fields| fields.remove("incarnation"));
         // The extract of release 0.3.0 lacks the field, but a name has only one queue at a time.
         let incarnation = incarnation.unwrap_or_else(|| self.job.extract.time_ms.into());
@@ -91,13 +96,18 @@ impl MessageRestore<'_> {
         let path = self.path(TOPIC, QUEUE)?;
         let existing: Option<Value> = live.find(&path).await?;
         match &existing {
-            Some(existing) => self.check_existing(existing, &settings, &mut report)?,
+            Some(existing) => {
+                self.check_existing(existing, settings, &mut report)?;
+                self.compare_settings(existing, &definition, &mut report).await?;
+            }
             None => {
-                drop_missing_dead_letter_queue(live, &mut settings, &mut report).await?;
-                drop_unsafe_options(&mut settings, is_copy, &mut report);
+                drop_missing_dead_letter_queue(live, settings, &mut report).await?;
+                drop_unsafe_options(settings, is_copy, &mut report);
             }
         }
-        bindings.plan(existing.is_none() && !is_copy, &mut report);
+        if existing.is_some() || is_copy {
+            routing.omit(self, &mut report).await?;
+        }
         if self.kind == Kind::Topic {
             consumers.plan(self, existing.as_ref(), &mut report).await?;
         }
@@ -107,7 +117,7 @@ impl MessageRestore<'_> {
         }
 
         if existing.is_none() {
-            let created = self.create(&path, settings, &mut report).await;
+            let created = self.create(&path, definition, &mut report).await;
             created.with_context(|| format!("cannot create {} {:?}", self.noun(), self.target))?;
         } else if if_exists == IfExists::Replace && report.conflicts > 0 {
             report.deleted = self.purge().await?;
@@ -117,18 +127,27 @@ impl MessageRestore<'_> {
         let partitions = self.copy(&incarnation, &target, &mut report).await?;
         self.verify(&target, &partitions, &mut report).await?;
         consumers.restore(self, &partitions, &mut report).await?;
-        bindings.restore(self, &mut report).await?;
+        routing.restore(self, &mut report).await?;
         Ok(report)
     }
 
     /// Counts the messages, and returns the settings and the consumers.
-    fn survey(&self, report: &mut Report) -> Result<(Value, Consumers)> {
-        let mut settings = Value::Null;
+    fn survey(&self, report: &mut Report) -> Result<(Definition, Consumers)> {
+        let mut definition = Definition::default();
         let mut consumers = Consumers::default();
         let mut items = self.job.extract.items()?;
+        let mut item_position = items.position()?;
         while let Some(item) = items.next()? {
             match item {
-                Item::Settings(text) => settings = serde_json::from_str(&text)?,
+                Item::Settings(text) => definition.settings = serde_json::from_str(&text)?,
+                Item::Detail(Detail::Topic(topic)) => definition.topic = Some(topic),
+                Item::Detail(Detail::Sqs(sqs)) => definition.sqs = Some(sqs),
+                Item::Detail(Detail::Settled(settled)) => {
+                    consumers.settled.entry(settled.subscription).or_default().push(item_position);
+                }
+                Item::Detail(Detail::OffsetMetadata { group, partition, metadata }) => {
+                    consumers.metadata.entry(group).or_default().insert(partition, metadata);
+                }
                 Item::Subscription { name, settings } => {
                     consumers.subscriptions.insert(name, serde_json::from_str(&settings)?);
                 }
@@ -142,8 +161,9 @@ impl MessageRestore<'_> {
                 Item::Warning(warning) => report.warnings.push(warning),
                 _ => bail!("the extract has an unknown item; use programs of the same release"),
             }
+            item_position = items.position()?;
         }
-        Ok((settings, consumers))
+        Ok((definition, consumers))
     }
 
     /// Reports the conflicts with a target that exists, and fails if it cannot take the messages.
@@ -163,15 +183,6 @@ impl MessageRestore<'_> {
         }
         let appends = self.job.if_exists == IfExists::Append && report.conflicts > 0;
         let differs = |field: &&str| live.get(field) != archived.get(field);
-        let has_other_settings = match self.kind {
-            Kind::Topic => ["retention", "compact_by_key", "settings"].iter().any(differs),
-            Kind::Queue => !has_queue_settings(live, archived),
-        };
-        if has_other_settings {
-            report
-                .warnings
-                .push(format!("{title} keeps its settings, which are not the archived ones"));
-        }
         if self.kind == Kind::Queue {
             // The live messages may be those of an interrupted run, so they count only if the queue
             // would drop them.
@@ -217,30 +228,6 @@ impl MessageRestore<'_> {
         Ok(())
     }
 
-    async fn create(&self, path: &Path, mut settings: Value, report: &mut Report) -> Result<()> {
-        let put = async |settings: &Value| {
-            self.job
-                .live
-                .write(|client| client.call(Method::PUT, path.clone()).json(settings))
-                .await
-        };
-        let rejection = match put(&settings).await {
-            Err(error) if is_rejection(&error) => error,
-            outcome => return outcome.map(drop),
-        };
-        // A cluster with fewer brokers than replicas accepts only its default number.
-        let archived = number(&settings, "/replicas");
-        if let Some(fields) = settings.as_object_mut() {
-            fields.remove("replicas");
-        }
-        let created: Value = put(&settings).await?.json()?;
-        let replicas = number(&created, "/replicas") + number(&created, "/config/replicas");
-        if replicas != archived {
-            report.warnings.push(format!("the setting `replicas` is {replicas}: {rejection}"));
-        }
-        Ok(())
-    }
-
     /// Returns the number of removed messages.
     async fn purge(&self) -> Result<u64> {
         let path = self.path(TOPIC_PURGE, PURGE)?;
@@ -250,13 +237,16 @@ impl MessageRestore<'_> {
         Ok(number(&self.job.live.write_once(purge).await?.json()?, "/removed"))
     }
 
-    async fn import(&self, request: &MessageImport) -> Result<MessageImportResponse> {
+    fn import_call(&self, request: &MessageImport) -> Result<impl Fn(&Client) -> Call> {
         let path = self.path(TOPIC_IMPORT_ROUTE, QUEUE_IMPORT_ROUTE)?;
         let body = archive::encode(request);
-        let import = |client: &Client| {
+        Ok(move |client: &Client| {
             client.call(Method::POST, path.clone()).body(archive::MEDIA_TYPE, body.clone())
-        };
-        let reply = self.job.live.write(import).await;
+        })
+    }
+
+    async fn import(&self, request: &MessageImport) -> Result<MessageImportResponse> {
+        let reply = self.job.live.write(self.import_call(request)?).await;
         let title = || format!("cannot write to {} {:?}", self.noun(), self.target);
         Ok(reply.with_context(title)?.json()?)
     }
@@ -326,19 +316,23 @@ fn check_length_limit(title: &str, live: &Value, report: &Report) -> Result<()> 
         let kept = if report.deleted > 0 { 0 } else { number(live, &format!("/stats/{unit}")) };
         ensure!(
             limit[unit].as_u64().is_none_or(|max| kept + needed <= max),
-            "the length limit of {title} is too small for {}; raise it, or use --as",
+            "the length limit of {title} is too small for {}; raise it, or use --as or --if-exists replace",
             count(report.archived, "message")
         );
     }
     Ok(())
 }
 
-/// Returns true if a live queue has the archived settings and options.
-fn has_queue_settings(live: &Value, archived: &Value) -> bool {
-    let mut config = archived.as_object().cloned().unwrap_or_default();
-    config.remove("declare");
-    let options = config.remove("options").filter(|options| *options != json!({}));
-    live["config"] == Value::Object(config) && live.get("options") == options.as_ref()
+/// Returns the reason why the broker has rejected a request that release 0.3.0 lacks, if it has.
+fn rejection_of<T>(outcome: Result<T>) -> Result<Option<String>> {
+    match outcome {
+        Ok(_) => Ok(None),
+        Err(error) if status(&error) == Some(StatusCode::BAD_REQUEST) => {
+            Ok(Some(format!("{error:#}; the brokers must run 0.4.0 or later")))
+        }
+        Err(error) if is_rejection(&error) => Ok(Some(format!("{error:#}"))),
+        Err(error) => Err(error),
+    }
 }
 
 /// Removes a dead-letter queue that the live cluster lacks from the settings of a queue or subscription.

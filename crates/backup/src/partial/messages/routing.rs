@@ -1,4 +1,4 @@
-//! Restores the bindings of a topic or queue, and selects the options that a restored queue gets.
+//! Restores the bindings and the capture of a topic or queue, and selects the options of a new queue.
 //!
 //! A copy under another name is not connected to any exchange. It would otherwise receive live
 //! messages, and pass its archived ones to live consumers.
@@ -10,67 +10,152 @@ use serde_json::{Map, Value, json};
 
 use super::MessageRestore;
 use crate::commands::count;
-use crate::partial::live::is_rejection;
+use crate::partial::live::{LiveCluster, is_rejection};
 use crate::partial::report::Report;
 
+const EXCHANGE_ROUTE: &str = "/v1/exchanges/{name}";
 const BINDINGS_ROUTE: &str = "/v1/exchanges/{name}/bindings";
-/// The options with which a queue could remove the restored messages, or delete itself.
-const DESTRUCTIVE_OPTIONS: [&str; 3] = ["auto_delete", "expires_after_seconds", "length_limit"];
+const BINDING_ROUTE: &str = "/v1/exchanges/{name}/bindings/{id}";
+const TOPIC_CAPTURE_ROUTE: &str = "/v1/topics/{topic}/capture";
+const QUEUE_CAPTURE_ROUTE: &str = "/v1/queues/{queue}/capture";
+/// The options with which a queue could delete itself, and the restored messages with it.
+const LIFETIME_OPTIONS: [&str; 2] = ["auto_delete", "expires_after_seconds"];
+const LENGTH_LIMIT: &str = "length_limit";
 
 /// A binding that ends at the archived topic or queue.
 #[derive(Deserialize)]
 struct Binding {
+    /// The extract of release 0.3.0 lacks it.
+    id: Option<String>,
     source: String,
     settings: Value,
+    exchange: Option<AutoDeleteExchange>,
 }
 
-pub(super) struct Bindings(Vec<Binding>);
+/// An exchange that is deleted with its last binding, and therefore with the target.
+#[derive(Deserialize)]
+struct AutoDeleteExchange {
+    settings: Value,
+    /// The number of bindings that end at the exchange.
+    inputs: u64,
+}
 
-impl Bindings {
-    /// Removes the bindings from the settings in an extract.
-    pub(super) fn take(settings: &mut Value) -> Result<Self> {
-        let bindings = settings.as_object_mut().and_then(|fields| fields.remove("bindings"));
-        Ok(Self(bindings.map(serde_json::from_value).transpose()?.unwrap_or_default()))
+impl Binding {
+    async fn exists(&self, live: &LiveCluster) -> Result<bool> {
+        let Some(id) = &self.id else { return Ok(false) };
+        let path = Path::fill(BINDING_ROUTE, &[self.source.as_str(), id.as_str()])?;
+        Ok(live.find::<Value>(&path).await?.is_some())
     }
 
-    /// Omits the bindings unless the restore creates the target under its archived name.
-    pub(super) fn plan(&mut self, is_recreated: bool, report: &mut Report) {
-        if !is_recreated && !self.0.is_empty() {
-            let omitted = count(self.0.len() as u64, "archived binding");
-            report
-                .warnings
-                .push(format!("the target is a copy or exists, so it does not get {omitted}"));
-            self.0.clear();
+    async fn create(&self, live: &LiveCluster, report: &mut Report) -> Result<()> {
+        let source = self.source.as_str();
+        let exchange = Path::fill(EXCHANGE_ROUTE, &[source])?;
+        if let Some(AutoDeleteExchange { settings, inputs }) = &self.exchange
+            && live.find::<Value>(&exchange).await?.is_none()
+        {
+            live.write(|client| client.call(Method::PUT, exchange.clone()).json(settings)).await?;
+            if *inputs > 0 {
+                let omitted = count(*inputs, "binding");
+                report.warnings.push(format!(
+                    "exchange {source:?} is restored without {omitted} from other exchanges"
+                ));
+            }
         }
+        let path = Path::fill(BINDINGS_ROUTE, &[source])?;
+        let bind = |client: &Client| client.call(Method::POST, path.clone()).json(&self.settings);
+        live.write(bind).await.map(drop)
+    }
+}
+
+/// The ways in which live messages reach the target.
+#[derive(Default)]
+pub(super) struct Routing {
+    bindings: Vec<Binding>,
+    capture: Option<Value>,
+}
+
+impl Routing {
+    /// Removes the bindings and the capture from the settings in an extract.
+    pub(super) fn take(settings: &mut Value) -> Result<Self> {
+        let mut remove = |name: &str| settings.as_object_mut()?.remove(name);
+        let capture = remove("capture").filter(Value::is_object);
+        let bindings =
+            remove("bindings").map(serde_json::from_value::<Vec<Binding>>).transpose()?;
+        Ok(Self { bindings: bindings.unwrap_or_default(), capture })
     }
 
-    /// Creates the bindings. They follow the messages, so that no live message precedes those.
+    /// Leaves a copy or an existing target as it is, and names what it lacks.
+    pub(super) async fn omit(
+        &mut self,
+        restore: &MessageRestore<'_>,
+        report: &mut Report,
+    ) -> Result<()> {
+        let Self { bindings, capture } = std::mem::take(self);
+        let live = restore.job.live;
+        let is_copy = restore.source != restore.target;
+        let target = if is_copy { "a copy" } else { "an existing target" };
+        for binding in bindings {
+            if is_copy || !binding.exists(live).await? {
+                let Binding { source, settings, .. } = binding;
+                report.warnings.push(format!(
+                    "{target} does not get the archived binding {settings} of exchange {source:?}"
+                ));
+            }
+        }
+        let Some(capture) = capture else { return Ok(()) };
+        let path = restore.path(TOPIC_CAPTURE_ROUTE, QUEUE_CAPTURE_ROUTE)?;
+        let current = live.find::<Value>(&path).await?.unwrap_or_default();
+        if ["subjects", "acknowledge"].into_iter().any(|name| current[name] != capture[name]) {
+            report.warnings.push(format!("{target} does not get the archived capture {capture}"));
+        }
+        Ok(())
+    }
+
+    /// Connects the target. This follows the messages, so that no live message precedes those.
     pub(super) async fn restore(
         &self,
         restore: &MessageRestore<'_>,
         report: &mut Report,
     ) -> Result<()> {
-        for Binding { source, settings } in &self.0 {
-            let path = Path::fill(BINDINGS_ROUTE, &[source])?;
-            let bind = |client: &Client| client.call(Method::POST, path.clone()).json(settings);
-            match restore.job.live.write(bind).await {
-                Ok(_) => (),
-                Err(error) if is_rejection(&error) => report.add_shortfall(format!(
-                    "the binding {settings} of exchange {source:?} is omitted: {error:#}"
-                )),
-                Err(error) => return Err(error),
-            }
+        let live = restore.job.live;
+        for binding in &self.bindings {
+            let Binding { source, settings, .. } = binding;
+            let created = binding.create(live, report).await;
+            check(created, &format!("the binding {settings} of exchange {source:?}"), report)?;
         }
-        Ok(())
+        let Some(capture) = &self.capture else { return Ok(()) };
+        let path = restore.path(TOPIC_CAPTURE_ROUTE, QUEUE_CAPTURE_ROUTE)?;
+        let reply = live.write(|client| client.call(Method::PUT, path.clone()).json(capture)).await;
+        check(reply.map(drop), &format!("the capture {capture}"), report)
     }
+}
+
+/// Turns the rejection of a write into a shortfall.
+fn check(outcome: Result<()>, subject: &str, report: &mut Report) -> Result<()> {
+    match outcome {
+        Err(error) if is_rejection(&error) => {
+            report.add_shortfall(format!("{subject} is omitted: {error:#}"));
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}
+
+fn exceeds(limit: &Value, report: &Report) -> bool {
+    let sizes = [("messages", report.archived), ("bytes", report.bytes)];
+    sizes.into_iter().any(|(unit, needed)| limit[unit].as_u64().is_some_and(|max| needed > max))
 }
 
 /// Removes the options that a new queue must not get from its settings, and reports their values.
 pub(super) fn drop_unsafe_options(settings: &mut Value, is_copy: bool, report: &mut Report) {
     let Some(options) = settings.get_mut("options").and_then(Value::as_object_mut) else { return };
     let mut omitted = Map::new();
-    for name in DESTRUCTIVE_OPTIONS {
+    for name in LIFETIME_OPTIONS {
         omitted.extend(options.remove_entry(name));
+    }
+    // The limit did not count the messages that were in flight.
+    if options.get(LENGTH_LIMIT).is_some_and(|limit| is_copy || exceeds(limit, report)) {
+        omitted.extend(options.remove_entry(LENGTH_LIMIT));
     }
     if !omitted.is_empty() {
         let patch = json!({ "options": omitted });
