@@ -38,23 +38,16 @@ pub(super) fn join(out: &Path, record: &Record, index: usize) -> Vec<String> {
         format!("To add {host} to the running cluster:"),
         format!("  . {}", quoted(out.join("admin/env"))),
     ];
-    for service in [Service::Coordinator, Service::Broker] {
+    for (service, command) in [
+        (Service::Coordinator, "coordinator add"),
+        (Service::Broker, "broker add"),
+        (Service::Replica, "replica member add"),
+    ] {
         if record.has(service) {
             let url = quoted(record.peer_url(service, index));
             let node = templates::node_name(service, index);
-            lines.push(format!("  quartet {} add {url} --name {node}", service.name()));
+            lines.push(format!("  quartet {command} {url} --name {node}"));
         }
-    }
-    if record.has(Service::Replica) {
-        let member = templates::replica_member(record, index).replace('\n', "\\n");
-        let earlier = record.hosts[..index].iter();
-        let files: Vec<_> =
-            earlier.map(|host| quoted(out.join(format!("{host}/replica.toml")))).collect();
-        lines.push(format!("  printf '{member}\\n' | tee -a {}", files.join(" ")));
-        lines.push(
-            "Copy these files to their hosts, and restart the replica nodes one at a time."
-                .to_owned(),
-        );
     }
     let directory = out.join(host.to_string());
     lines.push(format!(

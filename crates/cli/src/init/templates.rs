@@ -91,8 +91,7 @@ fn replication(record: &Record, index: usize) -> Vec<String> {
     lines
 }
 
-/// Returns a member as a table, which can be appended to any `replica.toml`.
-pub(super) fn replica_member(record: &Record, index: usize) -> String {
+fn replica_member(record: &Record, index: usize) -> String {
     format!(
         "\n[[replication.members]]\nname = \"{}\"\nurl = \"{}\"\npeer_url = \"{}\"",
         node_name(Service::Replica, index),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use testkit::{Process, binary, eventually_blocking};
+use testkit::{Process, binary, eventually_blocking, free_port};
 
 use super::WAIT_TIMEOUT;
 use super::ports::Reservation;
@@ -108,6 +108,46 @@ fn single_replica_with_manual_failover_becomes_primary() {
     cluster.ok("sed -i s/static/manual/ out/*/replica.toml && grep manual out/*/replica.toml");
     cluster.start_host(HOSTS[0], &["replica"]);
     cluster.until("quartet kv --store replica put a b");
+}
+
+#[test]
+fn added_replica_host_replaces_first_one_and_archiver_follows() {
+    let mut cluster = Deployment::new(&HOSTS[..1], &["replica"]);
+    cluster.ok("quartet init --out out --hosts 127.0.0.2 | grep '^  ' > steps");
+    cluster.ok("sed -i s/static/manual/ out/*/replica.toml");
+    cluster.start_host(HOSTS[0], &["replica"]);
+    let first = cluster.url(HOSTS[0], 6300);
+    cluster.until(&format!("quartet --endpoint {first} kv --store replica put kept 1"));
+    let metrics = format!("127.0.0.1:{}", free_port());
+    let directory = cluster.directory.path();
+    let mut command = Command::new(binary("quartet-backup"));
+    command.args(["run", "--endpoint", &first, "--listen", &metrics]);
+    command.arg("--to").arg(directory.join("archive"));
+    command.arg("--secrets-dir").arg(directory.join("out/127.0.0.1/secrets"));
+    let _archiver = Process::spawn("archiver", &mut command, directory.join("log")).unwrap();
+
+    cluster.until(". ./steps");
+    cluster.start_host(HOSTS[1], &["replica"]);
+    let quartet = format!("quartet --endpoint {}", cluster.url(HOSTS[1], 6300));
+    cluster.until(&format!("{quartet} replica member list | grep -E 'replica-2 +replica +yes'"));
+    let stored = format!(
+        "curl -fs --noproxy '*' {metrics}/metrics | grep '^archiver_stored_bytes_total.*changes'"
+    );
+    // The first batch may have been requested earlier.
+    let archive_two_batches = |cluster: &Deployment| {
+        let put = format!("{quartet} kv --store replica put a b");
+        for _ in 0..2 {
+            cluster.until(&format!("{put}; {stored} > before"));
+            cluster.until(&format!("{put}; sleep 0.5; {stored} > after; ! cmp before after"));
+        }
+    };
+    archive_two_batches(&cluster);
+    cluster.until(&format!(
+        "{quartet} replica member remove replica-1 2>&1 | grep -e 'removed member' -e '(404 '"
+    ));
+    drop(cluster.processes.remove(0));
+    archive_two_batches(&cluster);
+    cluster.until(&format!("{quartet} kv --store replica get kept"));
 }
 
 #[test]

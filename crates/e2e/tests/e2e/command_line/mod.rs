@@ -12,6 +12,7 @@ mod literal;
 mod live;
 mod lock;
 mod ports;
+mod replica_members;
 mod responses;
 mod settings;
 mod wait;
