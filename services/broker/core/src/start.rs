@@ -139,7 +139,10 @@ async fn start_features(
     }
     cluster::copy_limit::follow(context, node.clone());
     context.tasks.spawn_essential("reconciler", reconciler.run());
-    node.jobs.spawn("planner", |job| Planner::new(router, &context.config.cluster).run(job));
+    // A passive broker lacks most groups, and must not try to repair them.
+    if activity == Activity::Normal {
+        node.jobs.spawn("planner", |job| Planner::new(router, &context.config.cluster).run(job));
+    }
     node.jobs.spawn("replica_mover", |job| ReplicaMover::new(&broker.cluster, job).run());
     node.jobs.spawn("repair", |_| node.groups.clone().repair());
     chassis::scrub::spawn(context, &node.jobs, context.config.scrub, Arc::new(node.groups.clone()));

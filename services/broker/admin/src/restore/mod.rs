@@ -4,6 +4,7 @@ mod archive_base;
 mod archive_stream;
 mod destination;
 mod expiry;
+mod extract_plan;
 mod initial_cluster;
 mod snapshot_file;
 
@@ -61,8 +62,7 @@ impl Options {
     fn plan(&self) -> Result<Plan, RestoreError> {
         let scope = match self.cluster.parse().map_err(RestoreError::Cluster)? {
             Some(cluster) => Scope::Share(cluster),
-            None if self.replay.extract.is_some() => Scope::Extract(Box::new(|_| true)),
-            None => Scope::All,
+            None => self.replay.extract.as_deref().map_or(Ok(Scope::All), extract_plan::scope)?,
         };
         let changes = self.suspend.iter().filter_map(|name| SuspensionChange::of(name, true));
         Ok(Plan { scope, suspension: changes.fold(Suspension::default(), Suspension::changed) })
@@ -87,6 +87,8 @@ enum RestoreError {
     Target(#[from] DataDirError),
     #[error(transparent)]
     Import(#[from] ImportError),
+    #[error("cannot access the extract")]
+    Extract(#[source] io::Error),
     #[error("cannot write the clock file")]
     Clock(#[source] io::Error),
     #[error("cannot start the async runtime")]
@@ -120,6 +122,12 @@ fn restore(
     extract: fn(Extraction) -> ExitCode,
 ) -> Result<ExitCode, RestoreError> {
     let Options { from, replay, data_dir, .. } = options;
+    if let Some(file) = &replay.extract
+        && extract_plan::is_first_run(file)?
+    {
+        extract_plan::write(io::stdin().lock(), file)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let plan = options.plan()?;
     if let Some(file) = from {
         let (summary, contents) = snapshot_file::restore(file, &plan, data_dir)?;

@@ -14,7 +14,7 @@ use super::TransactionError;
 use crate::consumer_groups::ConsumerGroups;
 use crate::directory::{Directory, PartitionHandle};
 use crate::error::{LogError, MessageError};
-use crate::node::Node;
+use crate::node::{Activity, Node};
 use crate::retry::{Backoff, Failure, Limit, Retry};
 use crate::storage::state_machine::PartitionMachine;
 use crate::topics::Topics;
@@ -137,6 +137,12 @@ impl ParticipantRouter {
         match participant {
             Participant::Partition(topic, number) => {
                 let Some(partition) = self.partition(topic, *number).await? else { return Ok(()) };
+                // A passive broker has only the topic that it extracts.
+                if self.node.activity == Activity::Passive
+                    && !partition.replica_nodes().contains(&self.node.id())
+                {
+                    return Ok(());
+                }
                 let outcome = match marker {
                     Marker::Commit => TransactionOutcome::Commit,
                     _ => TransactionOutcome::Abort,

@@ -49,10 +49,15 @@ impl PartName {
     }
 }
 
+/// Returns the start of the names of a group's parts of messages.
+pub fn part_prefix(group: GroupId) -> String {
+    format!("messages-{}-", group.0)
+}
+
 impl fmt::Display for PartName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { group, first, last, term, count } = self;
-        write!(f, "messages-{}-{}-{}-{}-{count}", group.0, first.0, last.0, term.0)
+        write!(f, "{}{}-{}-{}-{count}", part_prefix(*group), first.0, last.0, term.0)
     }
 }
 

@@ -39,6 +39,7 @@ use cursor::Cursor;
 
 pub use cursor::{CursorHead, RecoveryPoints, group_title};
 pub use cut::{Cut, EarlierPoint, TimedEntry};
+pub use exact_state::part_prefix;
 pub(super) use exact_state::{ExactState, PartName};
 pub(crate) use log_reader::ReadLogs;
 pub use record::{BatchClock, FORMAT_VERSION, Record};
