@@ -25,12 +25,15 @@ class PartialScenario(Scenario):
         cluster.groups[-1] |= node
         self.start_with_archiver(cluster)
 
-    def start_with_archiver(self, cluster: Cluster) -> None:
+    def start_live(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.addCleanup(self.cluster.kill)
         self.cluster.start()
         self.scratch = self.directory / "scratch"
         self.scratch.mkdir()
+
+    def start_with_archiver(self, cluster: Cluster) -> None:
+        self.start_live(cluster)
         self.archive.start_archiver(self.cluster)
         self.archive.await_present()
 

@@ -1,8 +1,12 @@
 """Restores a topic, a queue and key prefixes into single nodes."""
 
 import json
+import os
+import shlex
+from pathlib import Path
 from typing import Any
 
+from clients.backup_checks.cluster import Cluster
 from clients.backup_checks.partial import PartialScenario
 from qa import servers
 
@@ -46,6 +50,30 @@ class KeyTest(PartialScenario):
         (key,) = self.get("/v1/kv?prefix=app/ttl")["kvs"]
         self.assertIn(self.get(f"/v1/leases/{key['lease']}")["ttl_seconds"], range(3000, 3601))
 
+    def consul(self, method: str, key: str, body: bytes | None = None) -> Any:
+        port = self.cluster.nodes[0].port("consul.listen")
+        return servers.succeed(port, method, f"/v1/kv/{key}", body, {"x-consul-token": self.cluster.token}).json()
+
+    def test_command_of_operation_restores_consul_keys_with_flags(self) -> None:
+        self.start_archived("coordinator", listeners=["consul.listen"])
+        self.consul("PUT", "c/a?flags=42", b"a")
+        self.consul("PUT", "c/b", b"b")
+        self.mark()
+        self.consul("DELETE", "c/?recurse")
+        self.archive.await_present()
+        self.restore_into("--prefix=c/", error="quartet/consul/kv/c/")
+        (mistake,) = self.archive.query("operations")["operations"]
+        words = shlex.split(mistake["command"])
+        self.assertEqual(words[:6], ["quartet", "backup", "restore-into", "--from", self.archive.location, "--until"])
+        self.until, *options = words[6:]
+        self.assertEqual(self.restore_into(*options)["warnings"], [])
+        self.assertEqual([key["Flags"] for key in self.consul("GET", "c/?recurse")], [42, 0])
+
+        self.consul("PUT", "c/b?flags=7", b"b")
+        report = self.restore_into("--prefix=quartet/consul/", "--if-exists=replace", "--delete-extra")
+        self.assert_counts(report, conflicts=1, restored=1, deleted=0)
+        self.assertEqual([key["Flags"] for key in self.consul("GET", "c/?recurse")], [42, 0])
+
     def test_replica_prefix_follows_conflict_rules(self) -> None:
         self.start_archived("replica")
         self.check_conflict_rules()
@@ -77,7 +105,7 @@ class BrokerTest(PartialScenario):
     def test_restored_queue_and_topic_keep_their_routing(self) -> None:
         self.start_archived("broker")
         queue, topic, relay = "/v1/queues/w1%40host", "/v1/topics/events", "/v1/topics/events/subscriptions/relay"
-        declare = {"arguments": {"x-dead-letter-exchange": "amq.fanout", "x-max-length": 5}}
+        declare = {"arguments": {"x-dead-letter-exchange": "amq.fanout", "x-max-length": 5, "x-expires": 3_600_000}}
         archived = self.cluster.insist("PUT", queue, {"declare": declare}).json()
         self.cluster.insist("PUT", topic, {})
         self.cluster.insist("PUT", relay, {"forward": {"exchange": "amq.direct", "routing_key": "job"}})
@@ -97,6 +125,7 @@ class BrokerTest(PartialScenario):
 
         (warning,) = self.restore_into("--queue=w1@host")["warnings"]
         self.assertEqual(self.restore_into("--topic=events")["warnings"], [])
+        self.assertEqual(self.get(queue)["options"]["length_limit"], archived["options"]["length_limit"])
         self.cluster.insist("PATCH", queue, json.loads(warning[warning.index("{") :]))
         for field in ("config", "options", "declaration"):
             self.assertEqual(self.get(queue)[field], archived[field])
@@ -144,6 +173,75 @@ class BrokerTest(PartialScenario):
             self.cluster.insist("DELETE", path)
         report = self.restore_into("--queue=jobs", error="incomplete: the binding")
         self.assertEqual((report["restored"], len(report["shortfalls"])), (12, 1))
+
+    def sqs(self, action: str, **request: Any) -> Any:
+        headers = {
+            "authorization": f"AWS4-HMAC-SHA256 Credential={self.cluster.token}/20270101/us-east-1/sqs/aws4_request",
+            "content-type": "application/x-amz-json-1.0",
+            "x-amz-target": f"AmazonSQS.{action}",
+        }
+        return servers.succeed(self.cluster.nodes[0].port(), "POST", "/", json.dumps(request).encode(), headers).json()
+
+    def test_queue_gets_its_sqs_metadata_capture_and_auto_delete_exchange(self) -> None:
+        self.start_archived("broker")
+        attributes = {"VisibilityTimeout": "0", "ReceiveMessageWaitTimeSeconds": "7", "MaximumMessageSize": "2048"}
+        url = self.sqs("CreateQueue", QueueName="jobs", Attributes=attributes, tags={"team": "a"})["QueueUrl"]
+        self.cluster.insist("PUT", "/v1/queues/jobs/capture", {"subjects": ["jobs.>"], "acknowledge": False})
+        self.cluster.insist("PUT", "/v1/exchanges/work", {"type": "fanout", "auto_delete": True})
+        self.post("/v1/exchanges/work/bindings", {"destination": "jobs"})
+        archived = {path: self.get(path) for path in ("/v1/bindings", "/v1/queues/jobs/capture")}
+        self.mark()
+        self.cluster.insist("DELETE", "/v1/queues/jobs")
+        self.assertTrue(self.is_absent("/v1/exchanges/work"))
+
+        for _ in range(2):
+            self.assertEqual(self.restore_into("--queue=jobs")["warnings"], [])
+        self.assertEqual({path: self.get(path) for path in archived}, archived)
+        restored = self.sqs("GetQueueAttributes", QueueUrl=url, AttributeNames=list(attributes))
+        self.assertEqual(restored["Attributes"], attributes)
+        self.assertEqual(self.sqs("ListQueueTags", QueueUrl=url)["Tags"], {"team": "a"})
+
+        self.cluster.insist("DELETE", "/v1/queues/jobs")
+        self.cluster.insist("PUT", "/v1/queues/jobs", {})
+        warnings = str(self.restore_into("--queue=jobs")["warnings"])
+        for omitted in ("ack_deadline_seconds", "team", "MaximumMessageSize", '"work"', "jobs.>"):
+            self.assertIn(omitted, warnings)
+
+    def test_later_acks_and_sources_of_dead_letters_are_restored(self) -> None:
+        self.start_archived("broker")
+        billing = "/v1/topics/orders/subscriptions/billing"
+        self.cluster.insist("PUT", "/v1/topics/orders", {})
+        self.cluster.insist("PUT", billing, {"ack_deadline_seconds": 600})
+        self.send_lines("/v1/topics/orders/messages", [{"data": n} for n in range(3)])
+        _, second, _ = self.post(f"{billing}/pull", {"max": 3, "wait_seconds": 20})["messages"]
+        self.post(f"{billing}/ack", {"ack_ids": [second["ack_id"]]})
+        self.cluster.insist("PUT", "/v1/queues/dead", {})
+        self.cluster.insist("PUT", "/v1/queues/jobs", {"dead_letter": "dead"})
+        self.send_lines("/v1/queues/jobs/messages", [{"data": "late", "ttl_ms": 1}])
+        servers.wait_until("the message has moved", lambda: self.get("/v1/queues/jobs")["stats"]["dead_lettered"] == 1)
+        self.mark()
+        self.cluster.insist("DELETE", "/v1/topics/orders")
+        self.post("/v1/queues/dead/purge", {})
+
+        self.restore_into("--topic=orders")
+        pulled = self.post(f"{billing}/pull", {"max": 3, "wait_seconds": 20})["messages"]
+        self.assertEqual([message["data"] for message in pulled], [0, 2])
+        self.assert_counts(self.restore_into("--queue=dead"), restored=1)
+        self.assert_counts(self.restore_into("--queue=dead", "--if-exists=append"), unchanged=1)
+        self.assertEqual(self.post("/v1/queues/dead/redrive", {})["moved"], 1)
+
+    def test_messages_of_other_queues_in_base_are_not_read(self) -> None:
+        self.start_live(Cluster("broker", self.directory / "live", 1))
+        for name, size in (("jobs", 300_000), ("bulk", 900_000)):
+            self.cluster.insist("PUT", f"/v1/queues/{name}", {})
+            self.send("POST", f"/v1/queues/{name}/messages", os.urandom(size), {"content-type": "image/png"})
+        self.archive.start_archiver(self.cluster)
+        self.archive.await_present()
+        self.mark()
+        chunk = max(Path(self.archive.location).glob("bases/*/*.chunk"), key=lambda path: path.stat().st_size)
+        chunk.write_bytes(bytes(chunk.stat().st_size))
+        self.assert_counts(self.restore_into("--queue=jobs", "--as=copy"), restored=1, bytes=300_000)
+        self.restore_into("--queue=bulk", "--as=other", error=chunk.name)
 
     def fill_topic(self) -> None:
         self.cluster.insist("PUT", "/v1/topics/orders", {"partitions": 3})

@@ -11,6 +11,7 @@ import confluent_kafka as kafka
 import redis
 from clients.backup_checks.partial import PartialScenario
 from clients.backup_checks.sharded_cluster import ShardedCluster
+from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from qa import launcher, servers
 
 MESSAGES = 100_000
@@ -217,6 +218,20 @@ class RedisTest(PartialScenario):
         self.mark()
         self.assert_counts(self.restore_into("--prefix=copy:", "--database=3", "--dry-run"), unchanged=11)
 
+    def test_large_values_and_renamed_collections_are_restored(self) -> None:
+        self.start_archived("replica", 3, listeners=["redis.listen"])
+        client = self.connect(0)
+        client.set("app:string", b"0123456789" * 1_700_000, ex=3600)
+        client.hset("app:hash", mapping={"large": b"x" * 9_000_000, "small": "y"})
+        client.rpush("draft", *range(2_000))
+        client.rename("draft", "app:list")
+        archived = database(client)
+        self.mark()
+        client.flushdb()
+        self.assert_counts(self.restore_into("--prefix=app:"), restored=3)
+        self.assertTrue(database(client) == archived)
+        self.assert_counts(self.restore_into("--prefix=app:"), unchanged=3)
+
 
 class KafkaTest(PartialScenario):
     def settings(self) -> dict[str, Any]:
@@ -274,6 +289,37 @@ class KafkaTest(PartialScenario):
         self.assertEqual(self.consume("new", 4), records)
         self.assertEqual(self.consume("readers", 2), records[2:])
         self.assertEqual(self.get("/v1/topics/events")["settings"], {"compression.type": "zstd"})
+
+    def test_configs_and_offset_metadata_are_restored_beside_open_transaction(self) -> None:
+        self.start_archived("broker", listeners=["kafka.listen"])
+        admin = AdminClient(self.settings())
+        topic = NewTopic("events", 2, config={"retention.ms": "3600500", "segment.ms": "60000"})
+        admin.create_topics([topic])["events"].result(60)
+        self.cluster.insist("PUT", "/v1/topics/other", {})
+
+        def configs() -> dict[str, Any]:
+            (described,) = admin.describe_configs([ConfigResource("topic", "events")]).values()
+            return {name: entry.value for name, entry in described.result(60).items()}
+
+        archived = configs()
+        consumer = kafka.Consumer(self.settings() | {"group.id": "readers"})
+        self.addCleanup(consumer.close)
+        consumer.commit(offsets=[kafka.TopicPartition("events", 1, 0, "checkpoint")], asynchronous=False)
+        producer = kafka.Producer(self.settings() | {"transactional.id": "writer", "transaction.timeout.ms": 600_000})
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        for name in ("events", "other"):
+            producer.produce(name, b"open")
+        self.assertEqual(producer.flush(60), 0)
+        self.mark()
+        producer.abort_transaction(60)
+        self.cluster.insist("DELETE", "/v1/topics/events")
+
+        report = self.restore_into("--topic=events")
+        self.assertEqual((report["restored"], report["warnings"]), (0, []))
+        self.assertEqual(configs(), archived)
+        (offset,) = consumer.committed([kafka.TopicPartition("events", 1)], 60)
+        self.assertEqual(offset.metadata, "checkpoint")
 
 
 class SideEffectTest(PartialScenario):
