@@ -3,17 +3,19 @@
 //! Only the catalog's entries are applied here. Those of the other groups are appended to their logs,
 //! and the broker applies them at its first start.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;
 use std::path::Path;
 
 use archive::{Change, Checkpoint, Replay, ReplayError, ReplayOptions, Target};
-use broker_core::backup::continuous::{BatchClock, CursorHead, Record, SERVICE};
+use broker_core::backup::continuous::{
+    BatchClock, CursorHead, Cut, Record, RecoveryPoints, SERVICE, TimedEntry,
+};
 use bytes::Bytes;
 use chassis::clock::Clock;
 use chassis::clock_file::Skew;
 use consensus::{GroupId, Index};
-use messaging::catalog::{CATALOG, Catalog, Kind, Placement};
+use messaging::catalog::{CATALOG, Catalog, Kind};
 use messaging::partition::Partition;
 use messaging::queue::Queue;
 use messaging::stream::Streams;
@@ -21,6 +23,7 @@ use storage::data_dir::RestoreTarget;
 
 use super::archive_base::{BaseReader, decode};
 use super::destination::{Contents, Destination, Plan};
+use super::lag_report::{describe_backlog, describe_lag};
 use super::{RestoreError, runtime};
 
 /// The index of a new group's initial membership, after which its archived log starts.
@@ -33,6 +36,8 @@ pub(super) struct Summary {
     pub(super) time_ms: u64,
     pub(super) skew: Skew,
     pub(super) contents: Contents,
+    /// Names the groups that end before `time_ms`.
+    pub(super) warnings: Vec<String>,
 }
 
 pub(super) fn restore(
@@ -52,8 +57,8 @@ pub(super) fn restore(
     let summary = runtime()?.block_on(async {
         let mut restore = Restore::from_base(&mut replay, until_ms, plan, directory.path()).await?;
         restore.checkpoint(replay.checkpoint()).await?;
-        // The base may already reach the target.
-        while until_ms.is_none_or(|until_ms| restore.time_ms < until_ms) {
+        // The base may already reach the target. A lagging group may reach it in a much later batch.
+        while until_ms.is_none_or(|until_ms| replay.checkpoint().time_ms < until_ms) {
             match replay.next_change()? {
                 Some(Change::Data(data)) => restore.add_changes(decode(&data)?).await?,
                 Some(Change::Checkpoint(checkpoint)) => restore.checkpoint(&checkpoint).await?,
@@ -72,15 +77,17 @@ pub(super) fn restore(
 /// A restore in progress.
 ///
 /// A batch can have entries that are later than its checkpoint. They are written at once, but are
-/// *provisional* until a checkpoint covers them: without a target, the last one ends the restore.
+/// provisional until the [`Cut`] has passed them.
 struct Restore<'a> {
     destination: Destination<'a>,
     until_ms: Option<u64>,
-    /// The time up to which all entries are final.
+    /// The time up to which the entries are final, except in the groups that lag or are held back.
     time_ms: u64,
     skew: Skew,
     /// The clock of the current batch.
     clock: Option<BatchClock>,
+    /// The size of its entries.
+    batch_bytes: usize,
     entry_count: u64,
     /// The catalog with its final entries.
     catalog: Catalog,
@@ -90,8 +97,13 @@ struct Restore<'a> {
     catalog_log: LogProgress,
     /// The groups by their archived IDs, until their deletion is final.
     groups: BTreeMap<GroupId, RestoredGroup>,
-    /// The groups that have provisional entries.
-    provisional_groups: BTreeMap<GroupId, ProvisionalEntries>,
+    cut: Cut,
+    /// Those of the last checkpoint.
+    points: RecoveryPoints,
+    /// The groups that the base lacks.
+    omitted: BTreeSet<GroupId>,
+    /// The recovery points of the deleted groups whose last entries may be lost.
+    truncated: BTreeMap<GroupId, u64>,
 }
 
 struct RestoredGroup {
@@ -101,9 +113,6 @@ struct RestoredGroup {
     /// The index of the last final entry.
     last_final: Index,
 }
-
-/// The time and the last index of each run of entries that have the same time.
-type ProvisionalEntries = VecDeque<(u64, Index)>;
 
 /// The last entry that the input has had for a group.
 #[derive(Clone, Copy)]
@@ -152,13 +161,17 @@ impl<'a> Restore<'a> {
             time_ms: 0,
             skew: Skew::default(),
             clock: None,
+            batch_bytes: 0,
             entry_count: 0,
             newest_catalog: catalog.clone(),
             catalog,
             provisional_catalog: VecDeque::new(),
             catalog_log: LogProgress::at(catalog_index),
             groups,
-            provisional_groups: BTreeMap::new(),
+            cut: Cut::default(),
+            points: RecoveryPoints::default(),
+            omitted: BTreeSet::new(),
+            truncated: BTreeMap::new(),
         };
         while let Some(record) = base.next_record()? {
             let Record::Group { id, index } = record else {
@@ -178,10 +191,18 @@ impl<'a> Restore<'a> {
         match (record, self.clock) {
             (Record::Batch(clock), _) => {
                 self.clock = Some(clock);
+                self.batch_bytes = 0;
+                Ok(())
+            }
+            (Record::Truncated { group, time_ms }, Some(_)) => {
+                if self.groups.contains_key(&group) {
+                    self.truncated.insert(group, time_ms);
+                }
                 Ok(())
             }
             (Record::Entries { group, first, payloads }, Some(clock)) => {
                 self.entry_count += payloads.len() as u64;
+                self.batch_bytes += payloads.iter().map(Bytes::len).sum::<usize>();
                 if group == CATALOG {
                     self.add_catalog_entries(clock, first, payloads).await
                 } else {
@@ -211,25 +232,20 @@ impl<'a> Restore<'a> {
             let created = self.newest_catalog.groups().range(first_new..);
             let created: Vec<_> = created.map(|(id, group)| (*id, group.clone())).collect();
             for (old, placement) in created {
-                self.create_group(old, &placement).await?;
+                self.destination.add_group(old, &placement);
+                self.start_empty(old, placement.kind.clone()).await?;
             }
         }
         Ok(())
     }
 
-    async fn create_group(
-        &mut self,
-        old: GroupId,
-        placement: &Placement,
-    ) -> Result<(), RestoreError> {
-        let kind = placement.kind.clone();
+    async fn start_empty(&mut self, old: GroupId, kind: Kind) -> Result<(), RestoreError> {
         let snapshot = match kind {
             Kind::Partition { .. } => Partition::default().snapshot()(),
             Kind::Queue { .. } => Queue::default().snapshot()(),
             Kind::Streams { .. } => Streams::default().snapshot()(),
         };
         let mut state = Some(Bytes::from(snapshot));
-        self.destination.add_group(old, placement);
         self.destination.begin(old, FIRST_INDEX, &mut || Ok(state.take())).await?;
         self.destination.end(old).await?;
         let log = Some(LogProgress::at(FIRST_INDEX));
@@ -249,11 +265,12 @@ impl<'a> Restore<'a> {
         let log = group.log.as_mut().ok_or_else(|| missing_group(&group.kind))?;
         log.check_next(first, &group.kind)?;
         let mut entries = Vec::with_capacity(payloads.len());
-        let provisional = self.provisional_groups.entry(old).or_default();
+        let is_restored = self.destination.is_restored(old);
         for payload in payloads {
-            if log.advance(clock.time_of(&payload), self.until_ms) {
-                provisional.pop_back_if(|(time_ms, _)| *time_ms == log.time_ms);
-                provisional.push_back((log.time_ms, log.index));
+            if log.advance(clock.time_of(&payload), self.until_ms) && is_restored {
+                let entry =
+                    TimedEntry { index: log.index, time_ms: log.time_ms, payload: &payload };
+                self.cut.add(old, &group.kind, &entry);
                 entries.push((log.index, payload));
             }
         }
@@ -276,25 +293,42 @@ impl<'a> Restore<'a> {
         }
         self.skew = Skew::from_ms(head.skew_ms);
         self.clock = None;
-        self.time_ms = checkpoint.time_ms.min(self.until_ms.unwrap_or(u64::MAX));
+        let points =
+            RecoveryPoints::decode(&checkpoint.cursor, std::mem::take(&mut self.batch_bytes));
+        self.points = points.ok_or(RestoreError::ArchiveFormat)?;
+        self.omitted.append(&mut self.points.omitted);
+        self.time_ms =
+            self.time_ms.max(self.points.newest_ms).min(self.until_ms.unwrap_or(u64::MAX));
         let final_ms = self.time_ms;
-        self.provisional_groups.retain(|old, entries| {
-            let Some(group) = self.groups.get_mut(old) else { return false };
-            while let Some((_, index)) = entries.pop_front_if(|(time_ms, _)| *time_ms <= final_ms) {
-                group.last_final = index;
-            }
-            !entries.is_empty()
-        });
-        let revision = self.catalog.revision();
+        let previous_catalog = self.catalog.clone();
         while let Some((_, payload)) =
             self.provisional_catalog.pop_front_if(|(time_ms, _)| *time_ms <= final_ms)
         {
             let _ = self.catalog.apply(&payload);
         }
-        if self.catalog.revision() != revision {
+        if self.catalog.revision() != previous_catalog.revision() {
             self.remove_unlisted_groups(self.catalog.next_group()).await?;
         }
+        let lagging = self.lagging_groups();
+        for (old, last) in self.cut.advance(final_ms, &lagging, [&previous_catalog, &self.catalog])
+        {
+            if let Some(group) = self.groups.get_mut(&old) {
+                group.last_final = last;
+            }
+        }
         Ok(())
+    }
+
+    /// Returns the restored groups that are archived only up to an earlier time.
+    fn lagging_groups(&self) -> BTreeMap<GroupId, u64> {
+        let mut lagging = BTreeMap::new();
+        for (old, own_ms) in self.points.behind.iter().chain(&self.truncated) {
+            let exists = self.catalog.groups().contains_key(old);
+            if *own_ms < self.time_ms && exists && self.destination.is_restored(*old) {
+                lagging.insert(*old, *own_ms);
+            }
+        }
+        lagging
     }
 
     /// Removes the groups with IDs below `end` that the final catalog does not have.
@@ -304,6 +338,8 @@ impl<'a> Restore<'a> {
         let ids: Vec<GroupId> = unlisted.map(|(old, _)| old).collect();
         for id in ids {
             self.destination.remove(id).await?;
+            self.cut.remove(id);
+            self.truncated.remove(&id);
         }
         Ok(())
     }
@@ -311,16 +347,27 @@ impl<'a> Restore<'a> {
     async fn finish(mut self, now: u64) -> Result<Summary, RestoreError> {
         self.remove_unlisted_groups(GroupId(u64::MAX)).await?;
         let now = now.max(self.time_ms);
+        for old in self.omitted.clone() {
+            if let Some(kind) = self.groups.get(&old).map(|group| group.kind.clone()) {
+                self.start_empty(old, kind).await?;
+            }
+        }
+        self.omitted.retain(|old| self.destination.is_restored(*old));
+        let mut warnings = describe_lag(&self.catalog, &self.cut, &self.omitted);
+        if self.until_ms.is_none() {
+            warnings.extend(describe_backlog(&self.catalog, &self.points, self.time_ms));
+        }
         for (old, group) in &self.groups {
             if group.log.is_none() {
                 return Err(missing_group(&group.kind).into());
             }
-            if self.provisional_groups.contains_key(old) {
+            if self.cut.has_provisional_entries(*old) {
                 self.destination.truncate(*old, group.last_final.next()).await?;
             }
             self.destination.commit(*old, group.last_final);
         }
         Ok(Summary {
+            warnings,
             topics: broker_core::directory::user_topic_count(&self.catalog),
             queues: self.catalog.queues().len(),
             time_ms: self.time_ms,

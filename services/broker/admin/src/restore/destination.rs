@@ -123,6 +123,11 @@ impl<'a> Destination<'a> {
         self.kept_id(old).is_some()
     }
 
+    /// Returns true if the group exists, and any broker of the new cluster gets it.
+    pub(super) fn is_restored(&self, old: GroupId) -> bool {
+        self.keeps(old) || (self.planner.is_some() && self.groups.contains_key(&old))
+    }
+
     fn kept_id(&self, old: GroupId) -> Option<GroupId> {
         let group = self.groups.get(&old)?;
         group.nodes.contains(&self.node).then_some(group.id)

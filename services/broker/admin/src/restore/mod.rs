@@ -6,6 +6,7 @@ mod destination;
 mod expiry;
 mod extract_plan;
 mod initial_cluster;
+mod lag_report;
 mod snapshot_file;
 
 use std::collections::BTreeMap;
@@ -136,6 +137,9 @@ fn restore(
         return Ok(ExitCode::SUCCESS);
     }
     let summary = archive_stream::restore(io::stdin().lock(), replay, &plan, data_dir)?;
+    for warning in &summary.warnings {
+        telemetry::note!("warning: {warning}");
+    }
     let archive_stream::Summary { time_ms, skew, .. } = summary;
     if let Some(file) = replay.extract.clone() {
         return Ok(extract(Extraction { data_dir: data_dir.clone(), file, time_ms, skew }));
