@@ -11,7 +11,7 @@ use crate::backup::payloads;
 use crate::server::{Broker, problem, read};
 
 /// Purges the queue `q`, and writes enough for a snapshot.
-async fn purge_and_compact(broker: &Broker) {
+pub(super) async fn purge_and_compact(broker: &Broker) {
     for _ in 0..4 {
         broker.post("/v1/queues/q/purge", json!({})).await;
         fill(broker, "/v1/queues/q/messages", 50).await;

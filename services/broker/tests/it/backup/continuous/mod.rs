@@ -2,6 +2,7 @@
 
 mod bases;
 mod gaps;
+mod lag;
 mod point_in_time;
 mod routing;
 mod shares;
@@ -11,6 +12,7 @@ use std::io::{Seek as _, Write as _};
 use std::path::Path;
 use std::process::Command;
 
+use archive::lag::Omissions;
 use archive::{BASE_ROUTE, BaseRequest, CHANGES_ROUTE, ChangesRequest, Checkpoint, Frame, Start};
 use broker::Config;
 use chassis::clock::Clock;
@@ -47,6 +49,9 @@ struct Archive {
     responses: Vec<Vec<Frame>>,
     /// The reusable parts of all bases so far.
     parts: BTreeMap<String, Vec<Frame>>,
+    /// By default, the requests are those of the archiver of 0.3.0.
+    accepts_lag: bool,
+    omissions: Omissions,
 }
 
 impl Archive {
@@ -58,7 +63,9 @@ impl Archive {
 
     /// Replaces the base and the batches. Returns the size of the data that the broker has sent.
     async fn take_base(&mut self, endpoint: &impl Endpoint) -> usize {
-        let mut request = BaseRequest::default();
+        let mut request = BaseRequest::new(String::new(), Vec::new());
+        request.accepts_lag = self.accepts_lag;
+        request.omissions.clone_from(&self.omissions);
         if !self.responses.is_empty() {
             request.history.clone_from(&self.origin().history);
             request.stored_parts = self.parts.keys().cloned().collect();
@@ -85,7 +92,9 @@ impl Archive {
     async fn poll(&mut self, endpoint: &impl Endpoint) -> Result<usize, String> {
         let Checkpoint { time_ms, cursor, .. } = self.checkpoint().clone();
         let history = self.origin().history.clone();
-        let request = archive::encode(&ChangesRequest::new(history, cursor, time_ms));
+        let mut request = ChangesRequest::new(history, cursor, time_ms);
+        request.accepts_lag = self.accepts_lag;
+        let request = archive::encode(&request);
         let request = endpoint.archive_request(CHANGES_ROUTE).body(request);
         let batch = frames(request.send_when_available().await).await;
         if let Some(Frame::NeedsBase(reason)) = batch.get(1) {
