@@ -1,25 +1,43 @@
 //! The sets of an archive, and the range of points that each one can restore.
 //!
 //! Loading a set reads its listings and its last batch. It therefore finds every missing file, but only
-//! a restore finds every damaged one.
+//! a restore finds every damaged one. A summary trusts the head of a long set, and lists only the batches
+//! after it. Its cost does not depend on the number of batches.
+
+use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::format::{BatchHeader, Container, Defect, Manifest, Point, layout};
+use crate::format::{BatchHeader, Container, Defect, Manifest, Point, Writer, layout};
 use crate::repository::{BadFile, Repository, check_history, separate_bad_file};
 
 const CONCURRENT_LISTINGS: usize = 4;
+/// The number of files that one request lists in S3. A summary of a shorter set would save nothing.
+pub(crate) const PAGE_FILES: u64 = 1000;
+
+/// The extent to which the batches of a set are listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// It can overlook a missing batch, and is not enough for a restore.
+    Summary,
+    Complete,
+}
 
 /// A base and the changes after it.
 pub(crate) struct Set {
     pub(crate) manifest: Container<Manifest>,
-    /// The stored sizes of the batches up to the first defect.
+    /// The number and the stored size of the first batches, which a summary has not listed.
+    unlisted_batches: u64,
+    unlisted_bytes: u64,
+    /// The stored sizes of the other batches up to the first defect.
     pub(crate) batch_sizes: Vec<u64>,
     /// The header of the last of these batches.
     pub(crate) last_batch: Option<BatchHeader>,
     /// The head, if it continues the last batch.
     pub(crate) head: Option<Container<BatchHeader>>,
+    /// The archiver that has last written the head, or else the manifest.
+    pub(crate) writer: Option<Writer>,
     /// The newest point that the set can restore.
     pub(crate) end: Point,
     /// The defect that makes the whole set useless.
@@ -34,17 +52,52 @@ impl Set {
         manifest: Container<Manifest>,
     ) -> Result<Self> {
         let base_defect = separate_bad_file(repository.check_base_exists(&manifest.header).await)?;
+        let set = Self::load_changes(repository, manifest, Depth::Complete).await?;
+        Ok(Self { base_defect: base_defect.err(), ..set })
+    }
+
+    /// Loads a set without checking its base.
+    pub(crate) async fn load_changes(
+        repository: &Repository,
+        manifest: Container<Manifest>,
+        depth: Depth,
+    ) -> Result<Self> {
+        let set = Box::pin(Self::read_changes(repository, manifest, depth)).await?;
+        if set.is_summary() && set.changes_defect.is_some() {
+            return Box::pin(Self::read_changes(repository, set.manifest, Depth::Complete)).await;
+        }
+        Ok(set)
+    }
+
+    async fn read_changes(
+        repository: &Repository,
+        manifest: Container<Manifest>,
+        depth: Depth,
+    ) -> Result<Self> {
         let mut set = Self {
+            writer: manifest.header.writer.clone(),
             end: manifest.header.point.clone(),
             manifest,
+            unlisted_batches: 0,
+            unlisted_bytes: 0,
             batch_sizes: Vec::new(),
             last_batch: None,
             head: None,
-            base_defect: base_defect.err(),
+            base_defect: None,
             changes_defect: None,
         };
         // The head is read before the listing, which therefore has every batch that precedes it.
         let head = set.read_head(repository).await?;
+        if let Ok(Some(head)) = &head {
+            set.writer.clone_from(&head.header.writer);
+            if let Some(totals) = head.header.totals
+                && depth == Depth::Summary
+                && head.header.sequence >= PAGE_FILES
+            {
+                set.unlisted_batches = head.header.sequence;
+                set.unlisted_bytes = totals.stored_bytes;
+            }
+        }
         set.list_batches(repository).await?;
         let last_checksum = set.read_last_batch(repository).await?;
         match head {
@@ -69,12 +122,31 @@ impl Set {
     }
 
     pub(crate) const fn batch_count(&self) -> u64 {
-        self.batch_sizes.len() as u64
+        self.unlisted_batches + self.batch_sizes.len() as u64
+    }
+
+    pub(crate) const fn is_summary(&self) -> bool {
+        self.unlisted_batches > 0
+    }
+
+    /// Returns the stored size of the changes.
+    pub(crate) fn change_bytes(&self) -> u64 {
+        self.unlisted_bytes + self.batch_sizes.iter().sum::<u64>()
+    }
+
+    /// Returns the latest time at which an archiver is known to have extended the set.
+    pub(crate) fn extended_ms(&self) -> u64 {
+        self.writer.as_ref().map_or(0, |writer| writer.written_ms).max(self.end.time_ms)
+    }
+
+    /// Returns the interval at which the set's archiver stores changes, or 0 if that is unknown.
+    pub(crate) fn interval_ms(&self) -> u64 {
+        self.writer.as_ref().map_or(0, |writer| writer.interval_ms)
     }
 
     /// Returns the stored size of the base and the changes.
     pub(crate) fn stored_bytes(&self) -> u64 {
-        self.manifest.header.stored_bytes() + self.batch_sizes.iter().sum::<u64>()
+        self.manifest.header.stored_bytes() + self.change_bytes()
     }
 
     pub(crate) fn defect(&self) -> Option<&BadFile> {
@@ -96,7 +168,10 @@ impl Set {
     }
 
     async fn list_batches(&mut self, repository: &Repository) -> Result<()> {
-        let files = repository.storage().files(&layout::changes_folder(self.number())).await?;
+        let folder = layout::changes_folder(self.number());
+        let last_unlisted = self.unlisted_batches.checked_sub(1);
+        let after = last_unlisted.map(|sequence| layout::BATCH.name(sequence)).unwrap_or_default();
+        let files = repository.storage().files_after(&folder, &after).await?;
         let mut batches: Vec<_> = files
             .into_iter()
             .filter_map(|file| Some((layout::BATCH.parse(&file.name)?, file.bytes)))
@@ -128,7 +203,9 @@ impl Set {
                 }
                 Err(bad_file) => {
                     self.changes_defect = Some(bad_file);
-                    self.batch_sizes.pop();
+                    if self.batch_sizes.pop().is_none() {
+                        break;
+                    }
                 }
             }
         }
@@ -161,14 +238,24 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    pub(crate) async fn load(repository: &Repository) -> Result<Self> {
+    pub(crate) async fn load(repository: &Repository, depth: Depth) -> Result<Self> {
         let manifests = repository.manifests().await?;
+        // Bases share uploads, each of which is listed once.
+        let mut uploads = BTreeSet::new();
+        for manifest in &manifests.readable {
+            uploads.extend(manifest.header.uploads());
+        }
+        let chunks = repository.stored_chunks(uploads).await?;
         let loads: Vec<_> = manifests
             .readable
             .into_iter()
-            .map(|manifest| Set::load(repository, manifest))
+            .map(|manifest| Set::load_changes(repository, manifest, depth))
             .collect();
-        let sets = stream::iter(loads).buffered(CONCURRENT_LISTINGS).try_collect().await?;
+        let mut sets: Vec<Set> =
+            stream::iter(loads).buffered(CONCURRENT_LISTINGS).try_collect().await?;
+        for set in &mut sets {
+            set.base_defect = chunks.check_base(&set.manifest.header).err();
+        }
         Ok(Self {
             sets,
             unreadable_manifests: manifests.unreadable,
@@ -177,13 +264,22 @@ impl Catalog {
     }
 
     /// Like [`Self::load`], but fails if the location has never been an archive.
-    pub(crate) async fn load_existing(repository: &Repository) -> Result<Self> {
-        let catalog = Self::load(repository).await?;
+    pub(crate) async fn load_existing(repository: &Repository, depth: Depth) -> Result<Self> {
+        let catalog = Self::load(repository, depth).await?;
         let is_empty = catalog.sets.is_empty() && catalog.unreadable_manifests.is_empty();
         if is_empty && repository.storage().read(layout::MARKER).await?.is_none() {
             bail!("{repository} is not an archive; pass the location of `quartet backup run --to`");
         }
         Ok(catalog)
+    }
+
+    /// Lists all batches of the set with this number.
+    pub(crate) async fn complete(&mut self, repository: &Repository, number: u64) -> Result<()> {
+        let index = self.sets.partition_point(|set| set.number() < number);
+        let set = &mut self.sets[index];
+        let loaded = Set::load_changes(repository, set.manifest.clone(), Depth::Complete).await?;
+        *set = Set { base_defect: set.base_defect.take(), ..loaded };
+        Ok(())
     }
 
     /// Returns the manifest of the newest set, if it is unreadable.

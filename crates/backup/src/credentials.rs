@@ -42,6 +42,13 @@ impl ClientFactory {
         Ok(Self { config, token })
     }
 
+    /// Returns a client that sends no token.
+    pub(crate) fn anonymous_client(&self, url: Url) -> Result<Client, client::Error> {
+        let mut config = self.config.clone();
+        config.authorization = None;
+        Client::new(config, [url])
+    }
+
     pub(crate) fn client(&self, url: Url) -> Result<Client, client::Error> {
         let client = Client::new(self.config.clone(), [url])?;
         if let Some(token) = &self.token {

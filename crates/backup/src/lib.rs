@@ -15,10 +15,11 @@
 //! - `retention`, `lease`: the removal of old files, and the protection of those in use.
 //! - `catalog`: the sets and their recoverable ranges.
 //! - `repository`: reading and checking single files.
-//! - `format`: the names, the container and the headers of files.
 //! - `storage`: a directory or an S3 bucket.
+//! - `format`: the names, the container and the headers of files.
 //! - `credentials`: the token and the certificates, and their reload.
 //! - `clock`, `progress`, `service`: times, progress output and the names of the services.
+//! - `input`: the cleaning of typed values.
 //!
 //! # Invariants
 //!
@@ -28,6 +29,7 @@
 
 mod clock;
 mod credentials;
+mod input;
 mod progress;
 mod service;
 
@@ -51,14 +53,16 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use cli::companion::SharedArgs;
+use cli::output::Output;
 
+use crate::clock::zones;
 use crate::commands::{list, operations, prune, verify};
 
 /// Archives a running service continuously, and restores it to a point in time.
 ///
 /// An archive is a directory or s3://BUCKET/PREFIX, and holds one service. For S3, set
 /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, or give the machine or pod a role. For a
-/// server other than Amazon's, also set AWS_ENDPOINT_URL.
+/// server other than Amazon's, also set AWS_ENDPOINT_URL. AWS_PROFILE and ~/.aws are not read.
 #[derive(Debug, Parser)]
 #[command(name = "quartet-backup", bin_name = "quartet backup", version)]
 struct Args {
@@ -109,6 +113,9 @@ enum Command {
     /// This ends the alert and the findings of `quartet doctor` about the age of the archive, until an
     /// archiver runs again. It changes no archive, and needs the role admin.
     Retire(run::retire::RetireArgs),
+    /// Print the offsets from UTC that a time has in the zone of TZ.
+    #[command(name = zones::OFFSETS_COMMAND, hide = true)]
+    ZoneOffsets { time: chrono::NaiveDateTime },
 }
 
 /// Parses the command line and executes the command.
@@ -130,6 +137,7 @@ pub fn run() -> ExitCode {
             Command::Verify(args) => verify::run(args, &shared).await,
             Command::Prune(args) => prune::run(args, &shared).await,
             Command::Retire(args) => run::retire::run(args, &shared).await,
+            Command::ZoneOffsets { time } => Output::Json.json(&zones::local_offsets(time)),
         }
     });
     cli::block_on(Box::pin(credentials::reloading(executing)))

@@ -1,6 +1,6 @@
 //! Reads and checks the files of an archive.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
 
@@ -113,10 +113,10 @@ impl Repository {
         Ok(batch)
     }
 
-    /// Lists the chunks of the uploads to which `manifest` refers.
-    pub(crate) async fn stored_chunks(&self, manifest: &Manifest) -> Result<StoredChunks> {
+    /// Lists the chunks of `uploads`.
+    pub(crate) async fn stored_chunks(&self, uploads: BTreeSet<&str>) -> Result<StoredChunks> {
         let mut sizes = HashMap::new();
-        for upload in manifest.uploads() {
+        for upload in uploads {
             let files = self.storage.files(&layout::upload_folder(upload)).await?;
             let chunks = files
                 .iter()
@@ -128,8 +128,7 @@ impl Repository {
 
     /// Fails if a chunk of the base is missing or has the wrong size.
     pub(crate) async fn check_base_exists(&self, manifest: &Manifest) -> Result<()> {
-        let stored = self.stored_chunks(manifest).await?;
-        Ok(manifest.segments.iter().try_for_each(|segment| stored.check(segment))?)
+        Ok(self.stored_chunks(manifest.uploads()).await?.check_base(manifest)?)
     }
 }
 
@@ -143,6 +142,11 @@ impl fmt::Display for Repository {
 pub(crate) struct StoredChunks(HashMap<String, HashMap<u64, u64>>);
 
 impl StoredChunks {
+    /// Fails if a chunk of the base is missing or has the wrong size.
+    pub(crate) fn check_base(&self, manifest: &Manifest) -> Result<(), BadFile> {
+        manifest.segments.iter().try_for_each(|segment| self.check(segment))
+    }
+
     /// Fails if a chunk of `segment` is missing or has the wrong size.
     pub(crate) fn check(&self, segment: &Segment) -> Result<(), BadFile> {
         let sizes = self.0.get(&segment.upload);

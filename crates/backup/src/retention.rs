@@ -9,18 +9,21 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde::Serialize;
 
-use crate::catalog::{Catalog, Set};
+use crate::catalog::{Catalog, Depth, Set};
 use crate::clock;
 use crate::format::layout;
 use crate::lease::Leases;
 use crate::repository::Repository;
-use crate::storage::FileEntry;
+use crate::storage::{FileEntry, is_protected};
 
 /// Selects whether files are deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
     Delete,
     DryRun,
+    /// Deletes from the full storage of a cluster that runs. The period ends at the present, because the
+    /// newest point cannot advance until there is space.
+    Reclaim,
 }
 
 /// The sets and files that were removed, or that a dry run would remove.
@@ -39,15 +42,20 @@ pub(crate) async fn prune(
     now_ms: u64,
     mode: Mode,
 ) -> Result<Pruned> {
-    let catalog = Catalog::load_existing(repository).await?;
+    let mut catalog = Catalog::load_existing(repository, Depth::Summary).await?;
+    // A set is removed only in favor of sets that are known to lack no file.
+    while let Some(number) = Expiry::of(&catalog, keep, now_ms, mode).unchecked_successor() {
+        catalog.complete(repository, number).await?;
+    }
     let leases = Leases::load(repository, now_ms).await?;
-    let mut pruning = Pruning { repository, now_ms, mode, pruned: Pruned::default() };
-    for set in expired_sets(&catalog, keep, now_ms) {
+    let mut pruning = Pruning::new(repository, now_ms, mode);
+    for set in Expiry::of(&catalog, keep, now_ms, mode).expired {
         if !leases.folders.contains(&layout::changes_folder(set.number())) {
             let name = layout::MANIFEST.name(set.number());
             let manifest = FileEntry { name, bytes: set.manifest.stored_bytes };
-            pruning.delete(layout::SETS, vec![manifest]).await?;
-            pruning.pruned.sets.push(set.number());
+            if pruning.delete(layout::SETS, vec![manifest]).await? {
+                pruning.pruned.sets.push(set.number());
+            }
         }
     }
     drop(catalog);
@@ -56,27 +64,48 @@ pub(crate) async fn prune(
 
 /// Removes only the files that no set or lease needs.
 pub(crate) async fn remove_orphans(repository: &Repository, now_ms: u64) -> Result<Pruned> {
-    let pruned = Pruned::default();
-    Pruning { repository, now_ms, mode: Mode::Delete, pruned }.remove_orphans().await
+    Pruning::new(repository, now_ms, Mode::Delete).remove_orphans().await
 }
 
-/// Returns the sets that retention may remove. The period ends at the newest recoverable point, so an
-/// archive whose cluster is gone does not age.
-fn expired_sets(catalog: &Catalog, keep: Duration, now_ms: u64) -> Vec<&Set> {
-    let Some(newest_intact) = catalog.sets.iter().rfind(|set| set.defect().is_none()) else {
-        return Vec::new();
-    };
-    let cutoff_ms = newest_intact.end.time_ms.min(now_ms).saturating_sub(clock::millis(keep));
-    let has_replacement = |set: &Set| {
-        catalog.usable_sets().any(|later| {
-            later.number() > set.number()
-                && later.history() == set.history()
-                && later.start().time_ms <= cutoff_ms
-                && later.end.time_ms >= set.end.time_ms
-        })
-    };
-    let older = catalog.sets.iter().filter(|set| set.number() < newest_intact.number());
-    older.filter(|set| set.end.time_ms < cutoff_ms || has_replacement(set)).collect()
+/// The sets that retention may remove, and the sets that make them unnecessary.
+#[derive(Default)]
+struct Expiry<'a> {
+    expired: Vec<&'a Set>,
+    successors: Vec<&'a Set>,
+}
+
+impl<'a> Expiry<'a> {
+    fn of(catalog: &'a Catalog, keep: Duration, now_ms: u64, mode: Mode) -> Self {
+        let mut expiry = Self::default();
+        let Some(newest_intact) = catalog.sets.iter().rfind(|set| set.defect().is_none()) else {
+            return expiry;
+        };
+        // The period ends at the newest point, so an archive whose cluster is gone does not age.
+        let newest_ms = newest_intact.end.time_ms.min(now_ms);
+        let end_ms = if mode == Mode::Reclaim { now_ms } else { newest_ms };
+        let cutoff_ms = end_ms.saturating_sub(clock::millis(keep)).min(newest_ms);
+        for set in catalog.sets.iter().filter(|set| set.number() < newest_intact.number()) {
+            let successor = if set.end.time_ms < cutoff_ms {
+                Some(newest_intact)
+            } else {
+                catalog.usable_sets().find(|later| {
+                    later.number() > set.number()
+                        && later.history() == set.history()
+                        && later.start().time_ms <= cutoff_ms
+                        && later.end.time_ms >= set.end.time_ms
+                })
+            };
+            if let Some(successor) = successor {
+                expiry.expired.push(set);
+                expiry.successors.push(successor);
+            }
+        }
+        expiry
+    }
+
+    fn unchecked_successor(self) -> Option<u64> {
+        self.successors.into_iter().find(|set| set.is_summary()).map(Set::number)
+    }
 }
 
 /// The files that sets and leases need.
@@ -92,9 +121,15 @@ struct Pruning<'a> {
     now_ms: u64,
     mode: Mode,
     pruned: Pruned,
+    /// The first deletion that a lock or a policy has rejected. The run goes on, and then fails with it.
+    rejection: Option<anyhow::Error>,
 }
 
-impl Pruning<'_> {
+impl<'a> Pruning<'a> {
+    fn new(repository: &'a Repository, now_ms: u64, mode: Mode) -> Self {
+        Self { repository, now_ms, mode, pruned: Pruned::default(), rejection: None }
+    }
+
     async fn remove_orphans(mut self) -> Result<Pruned> {
         let storage = self.repository.storage();
         // The folders are listed first. A folder appears only after its lease or its manifest.
@@ -115,15 +150,15 @@ impl Pruning<'_> {
                 |name: &str| name == layout::HEAD || layout::BATCH.parse(name).is_some();
             self.clean_folder(&layout::changes_folder(set), &references, is_orphan).await?;
         }
-        if self.mode == Mode::Delete {
+        if self.mode != Mode::DryRun {
             storage.remove_incomplete_writes().await?;
         }
-        Ok(self.pruned)
+        self.rejection.map_or(Ok(self.pruned), Err)
     }
 
     /// Reads the leases before and after the manifests. An upload replaces its lease with a manifest,
     /// and the lease of a restore outlives a manifest, so neither escapes all three readings.
-    async fn references(&self) -> Result<References> {
+    async fn references(&mut self) -> Result<References> {
         let earlier_leases = Leases::load(self.repository, self.now_ms).await?;
         let manifests = self.repository.manifests().await?;
         let later_leases = Leases::load(self.repository, self.now_ms).await?;
@@ -145,8 +180,8 @@ impl Pruning<'_> {
                 references.chunks.entry(segment.upload).or_default().extend(numbers);
             }
         }
-        if self.mode == Mode::Delete && !later_leases.expired.is_empty() {
-            self.repository.storage().delete(layout::LEASES, later_leases.expired).await?;
+        if !later_leases.expired.is_empty() {
+            self.try_delete(layout::LEASES, later_leases.expired).await?;
         }
         Ok(references)
     }
@@ -162,16 +197,28 @@ impl Pruning<'_> {
         }
         let mut files = self.repository.storage().files(folder).await?;
         files.retain(|file| is_orphan(&file.name));
-        self.delete(folder, files).await
+        self.delete(folder, files).await.map(drop)
     }
 
-    async fn delete(&mut self, folder: &str, files: Vec<FileEntry>) -> Result<()> {
+    /// Like [`Self::try_delete`], and counts the files.
+    async fn delete(&mut self, folder: &str, files: Vec<FileEntry>) -> Result<bool> {
         self.pruned.files += files.len() as u64;
         self.pruned.bytes += files.iter().map(|file| file.bytes).sum::<u64>();
-        if self.mode == Mode::DryRun {
-            return Ok(());
-        }
         let names = files.into_iter().map(|file| file.name).collect();
-        self.repository.storage().delete(folder, names).await
+        self.try_delete(folder, names).await
+    }
+
+    /// Deletes files, and returns false if the storage protects one of them.
+    async fn try_delete(&mut self, folder: &str, names: Vec<String>) -> Result<bool> {
+        if self.mode == Mode::DryRun {
+            return Ok(true);
+        }
+        match self.repository.storage().delete(folder, names).await {
+            Err(error) if is_protected(&error) => {
+                self.rejection.get_or_insert(error);
+                Ok(false)
+            }
+            outcome => outcome.map(|()| true),
+        }
     }
 }

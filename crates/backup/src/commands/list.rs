@@ -8,7 +8,7 @@ use serde::Serialize;
 use telemetry::escape;
 
 use super::ArchiveArgs;
-use crate::catalog::{Catalog, Set};
+use crate::catalog::{Catalog, Depth, Set};
 use crate::clock;
 use crate::format::Point;
 
@@ -20,6 +20,10 @@ pub(crate) struct ListArgs {
     /// Show each base backup with its changes, instead of the ranges.
     #[arg(long)]
     sets: bool,
+
+    /// Look for missing batches also in sets with 1,000 or more, which lists every file.
+    #[arg(long)]
+    check_files: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -80,7 +84,7 @@ impl From<&Set> for SetRow {
             from: set.start().into(),
             until: (&set.end).into(),
             base_bytes: set.manifest.header.stored_bytes(),
-            change_bytes: set.batch_sizes.iter().sum(),
+            change_bytes: set.change_bytes(),
             reason: set.manifest.header.reason.clone(),
         }
     }
@@ -151,7 +155,8 @@ impl Listing {
 
 pub(crate) async fn run(args: ListArgs, shared: &SharedArgs) -> Result<()> {
     let repository = args.archive.open(shared).await?;
-    let listing = Listing::of(&Catalog::load_existing(&repository).await?);
+    let depth = if args.check_files { Depth::Complete } else { Depth::Summary };
+    let listing = Listing::of(&Catalog::load_existing(&repository, depth).await?);
     match args.archive.output(shared) {
         Output::Json => Output::Json.json(&listing)?,
         Output::Table if listing.sets.is_empty() => {

@@ -11,7 +11,7 @@ use serde::Serialize;
 use telemetry::escape;
 
 use super::{ArchiveArgs, undo};
-use crate::catalog::{Catalog, Set};
+use crate::catalog::{Catalog, Depth, Set};
 use crate::clock;
 use crate::format::{self, BatchHeader, layout};
 use crate::repository::{BadFile, Repository, separate_bad_file};
@@ -90,7 +90,7 @@ impl OperationRow {
 
 pub(crate) async fn run(args: OperationsArgs, shared: &SharedArgs) -> Result<()> {
     let repository = args.archive.open(shared).await?;
-    let catalog = Catalog::load_existing(&repository).await?;
+    let catalog = Catalog::load_existing(&repository, Depth::Summary).await?;
     let mut rows = search(&repository, &catalog, &args.filter).await?;
     let mut common_options = vec![undo::archive_option(&args.archive.from)];
     let endpoints: Vec<_> =

@@ -8,7 +8,7 @@ use cli::companion::SharedArgs;
 use cli::output::{Output, say};
 
 use super::ArchiveArgs;
-use crate::catalog::Catalog;
+use crate::catalog::Depth;
 use crate::restore::Restore;
 use crate::restore::selection::Selection;
 
@@ -29,9 +29,9 @@ pub(crate) struct RestoreArgs {
     service_options: Vec<OsString>,
 }
 
-pub(crate) async fn run(args: RestoreArgs, shared: &SharedArgs) -> Result<()> {
+pub(crate) async fn run(mut args: RestoreArgs, shared: &SharedArgs) -> Result<()> {
     let repository = args.archive.open(shared).await?;
-    let catalog = Catalog::load_existing(&repository).await?;
+    let catalog = args.selection.resolve(&repository, Depth::Summary).await?;
     let set = args.selection.choose(&catalog)?;
     let restore = Restore {
         repository: &repository,

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::list::{GapRow, Listing};
 use super::{ArchiveArgs, count};
-use crate::catalog::{Catalog, Set};
+use crate::catalog::{Catalog, Depth, Set};
 use crate::format::{Defect, Segment};
 use crate::progress::Progress;
 use crate::repository::{BadFile, Repository, separate_bad_file};
@@ -37,9 +37,10 @@ pub(crate) struct VerifyArgs {
     temp_dir: Option<PathBuf>,
 }
 
-pub(crate) async fn run(args: VerifyArgs, shared: &SharedArgs) -> Result<()> {
+pub(crate) async fn run(mut args: VerifyArgs, shared: &SharedArgs) -> Result<()> {
     let repository = args.archive.open(shared).await?;
-    let catalog = Catalog::load_existing(&repository).await?;
+    let depth = if args.restore_only { Depth::Summary } else { Depth::Complete };
+    let catalog = args.selection.resolve(&repository, depth).await?;
     let stop = client::app::shutdown_signal()?;
     let set = args.selection.choose(&catalog)?;
     let summary = restore_and_discard(&args, &repository, set, &stop).await?;

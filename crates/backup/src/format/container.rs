@@ -38,11 +38,13 @@ pub(crate) struct Encoded {
 }
 
 /// A file whose checksum is right.
+#[derive(Clone)]
 pub(crate) struct Container<H> {
     pub(crate) header: H,
     pub(crate) checksum: u64,
     pub(crate) stored_bytes: u64,
-    body_bytes: usize,
+    /// The size of the body before compression.
+    pub(crate) body_bytes: usize,
     compressed: Bytes,
 }
 

@@ -43,6 +43,9 @@ pub(crate) struct Manifest {
     pub(crate) reason: String,
     /// The frames of the base, in order.
     pub(crate) segments: Vec<Segment>,
+    /// Absent in the files of 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) writer: Option<Writer>,
 }
 
 impl Manifest {
@@ -92,6 +95,12 @@ pub(crate) struct BatchHeader {
     /// The nearest earlier batch with destructive operations. A search follows these links.
     pub(crate) previous_operations: Option<u64>,
     pub(crate) has_operations: bool,
+    /// The size of the batches before this one. Absent in the files of 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) totals: Option<Totals>,
+    /// Only in a head. Absent in the files of 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) writer: Option<Writer>,
 }
 
 impl BatchHeader {
@@ -99,6 +108,34 @@ impl BatchHeader {
     pub(crate) fn last_operations(&self) -> Option<u64> {
         if self.has_operations { Some(self.sequence) } else { self.previous_operations }
     }
+}
+
+/// The size of consecutive batches.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    pub(crate) stored_bytes: u64,
+    /// The size before compression.
+    pub(crate) body_bytes: u64,
+}
+
+/// The archiver that has written a file. Other archivers use it to check whether its cluster still runs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Writer {
+    pub(crate) origin: Origin,
+    /// The value of `--changes-every`.
+    pub(crate) interval_ms: u64,
+    /// The time of the write by the archiver's clock.
+    pub(crate) written_ms: u64,
+}
+
+/// The addresses at which an archiver reaches its cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    /// Identifies the machine and the network namespace, in which an address has one meaning.
+    pub(crate) machine: String,
+    pub(crate) endpoints: Vec<String>,
+    /// The ID that the nodes publish at `/livez`. That of a broker is not its history.
+    pub(crate) cluster_id: Option<String>,
 }
 
 /// The header of a lease, which has no body.

@@ -31,7 +31,7 @@ use self::keys::KeyRestore;
 use self::live::LiveCluster;
 use self::messages::{Kind, MessageRestore};
 use self::report::Report;
-use crate::catalog::Catalog;
+use crate::catalog::Depth;
 use crate::clock;
 use crate::commands::ArchiveArgs;
 use crate::restore::selection::Selection;
@@ -163,9 +163,9 @@ struct Job<'a> {
     is_dry_run: bool,
 }
 
-pub(crate) async fn run(args: RestoreIntoArgs, shared: &SharedArgs) -> Result<()> {
+pub(crate) async fn run(mut args: RestoreIntoArgs, shared: &SharedArgs) -> Result<()> {
     let repository = args.archive.open(shared).await?;
-    let catalog = Catalog::load_existing(&repository).await?;
+    let catalog = args.selection.resolve(&repository, Depth::Summary).await?;
     let set = args.selection.choose(&catalog)?;
     let service = service_of(set)?;
     let part = args.part(service)?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod feed;
 pub(crate) mod selection;
+pub(crate) mod target;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use archive::Target;
 
+use super::target::parse_target;
 use crate::catalog::{Catalog, Set};
 use crate::clock;
 use crate::format::Point;
@@ -11,7 +12,8 @@ use crate::format::Point;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Selection {
     /// Last moment or position to include, such as 2026-12-30T14:05:00Z, "2026-12-30 15:05" (local
-    /// time), "5 minutes ago", or 4711. `operations` prints the value that undoes a mistake.
+    /// time), "5 minutes ago", now, a Unix time, the output of `date`, or 4711. `operations` prints the
+    /// value that undoes a mistake.
     #[arg(long, default_value = "latest", value_name = "TIME|POSITION", value_parser = parse_target)]
     pub(crate) until: Target,
 
@@ -24,19 +26,8 @@ pub(crate) struct Selection {
     pub(crate) set: Option<u64>,
 }
 
-fn parse_target(text: &str) -> Result<Target, String> {
-    if text == "latest" {
-        return Ok(Target::Latest);
-    }
-    if parse_position(text).is_some() {
-        return Ok(Target::Position(text.to_owned()));
-    }
-    let time_ms = clock::parse_time(text).map_err(|hint| format!("{hint}, or a position"))?;
-    Ok(Target::Time(time_ms))
-}
-
 /// Parses a position into numbers that compare in the order of the log.
-fn parse_position(text: &str) -> Option<Vec<u64>> {
+pub(super) fn parse_position(text: &str) -> Option<Vec<u64>> {
     text.split(':').map(|number| number.parse().ok()).collect()
 }
 

@@ -18,17 +18,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::base::BaseJob;
 use super::chain::{Chain, Polled};
-use super::lineage::{self, Admission};
-use super::maintenance::{Maintenance, Outcome};
+use super::lineage::Admission;
+use super::maintenance::{Maintenance, Outcome, report_retention};
 use super::metrics::Metrics;
-use super::source::{ServiceError, Source};
+use super::source::{ServiceError, Source, identify};
+use super::takeover::TakeoverGuard;
 use crate::catalog::Set;
 use crate::clock;
 use crate::format::layout;
 use crate::repository::{Repository, separate_bad_file};
-use crate::storage::{Creation, Misconfigured};
+use crate::retention::{self, Mode, Pruned};
+use crate::storage::{Creation, Misconfigured, is_full};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before another endpoint is tried, and between checks of a running first base.
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The limit of each of the two steps of a shutdown.
@@ -43,12 +45,21 @@ const MAX_SCHEDULED_BASE_DELAY_MS: u64 = 300_000;
 const MAX_URGENT_BASE_DELAY_MS: u64 = 15_000;
 /// The number of batches after which a set ends, which bounds the memory of its listing.
 const MAX_BATCHES: u64 = 200_000;
+/// A set also ends when its stored changes exceed this multiple of its base, which bounds a restore.
+const MAX_CHANGES_PER_BASE: u64 = 4;
+/// Each earlier set delays such an end by this time, so a busy service has at most 150 sets in a week.
+const DELAY_PER_SET_MS: u64 = 30_000;
+/// The longest interval between runs of retention while the storage is full.
+const MAX_RECLAIM_INTERVAL: Duration = Duration::from_secs(30);
 /// While failures continue, only the first few and then one in this many are logged.
 const FAILURE_LOG_INTERVAL: usize = 30;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
+    pub(crate) changes_interval: Duration,
     pub(crate) base_interval: Duration,
+    /// The uncompressed size of the changes below which their size starts no base.
+    pub(crate) min_change_bytes: u64,
     pub(crate) keep: Duration,
     pub(crate) admission: Admission,
 }
@@ -59,7 +70,14 @@ pub(crate) struct Archiver {
     settings: Settings,
     metrics: Metrics,
     stop: CancellationToken,
+    guard: TakeoverGuard,
+    /// The cluster at the endpoints is known to be one that may change the archive.
+    is_admitted: bool,
     is_storage_checked: bool,
+    is_storage_full: bool,
+    reclaimed_ms: Option<u64>,
+    /// The number of sets in the archive.
+    set_count: u64,
     /// The newest set in the archive, and the time at which that was last checked.
     newest_set: Option<u64>,
     refreshed_ms: Option<u64>,
@@ -77,7 +95,10 @@ pub(crate) struct Archiver {
     maintenance: JoinSet<Outcome>,
     /// The steps that have failed in the last maintenance job.
     failed_steps: Vec<&'static str>,
+    needs_maintenance_retry: bool,
     maintained_ms: Option<u64>,
+    /// The value of `consecutive_failures` when the first endpoint lacked the next changes.
+    failures_before_gap: Option<usize>,
     consecutive_failures: usize,
     consecutive_rejections: usize,
 }
@@ -91,12 +112,17 @@ impl Archiver {
         stop: CancellationToken,
     ) -> Self {
         Self {
+            guard: TakeoverGuard::new(repository.clone(), Arc::clone(&source)),
             repository,
             source,
             settings,
             metrics,
             stop,
+            is_admitted: false,
             is_storage_checked: false,
+            is_storage_full: false,
+            reclaimed_ms: None,
+            set_count: 0,
             newest_set: None,
             refreshed_ms: None,
             current: None,
@@ -108,7 +134,9 @@ impl Archiver {
             base_failures: 0,
             maintenance: JoinSet::new(),
             failed_steps: Vec::new(),
+            needs_maintenance_retry: false,
             maintained_ms: None,
+            failures_before_gap: None,
             consecutive_failures: 0,
             consecutive_rejections: 0,
         }
@@ -145,9 +173,14 @@ impl Archiver {
 
     /// Does the work that is due, and returns the interval from this step to the next.
     pub(crate) async fn step(&mut self, now_ms: u64) -> Result<Duration> {
-        match self.try_step(now_ms).await {
+        match Box::pin(self.try_step(now_ms)).await {
             Ok(interval) => Ok(interval),
-            Err(error) => self.handle_failure(error),
+            Err(error) => {
+                if is_full(&error) {
+                    self.handle_full_storage(now_ms).await;
+                }
+                self.handle_failure(error)
+            }
         }
     }
 
@@ -186,7 +219,9 @@ impl Archiver {
         self.start_base_if_due(now_ms);
         Ok(match self.current {
             Some(_) if is_behind => Duration::ZERO,
-            Some(_) => POLL_INTERVAL,
+            // A service soon drops the pin of a new base, unless the archiver starts to follow it.
+            Some(_) if !self.base.is_empty() => self.settings.changes_interval.min(RETRY_INTERVAL),
+            Some(_) => self.settings.changes_interval,
             None => SHORT_INTERVAL,
         })
     }
@@ -197,6 +232,7 @@ impl Archiver {
         if sets.last().copied() != self.newest_set {
             self.switch_to_newest(&sets, now_ms).await?;
         }
+        self.set_count = sets.len() as u64;
         self.refreshed_ms = Some(now_ms);
         Ok(())
     }
@@ -229,7 +265,9 @@ impl Archiver {
 
     async fn resume(&self, set: u64, now_ms: u64) -> Result<Chain> {
         let set = Set::load(&self.repository, self.repository.manifest(set).await?).await?;
-        let chain = Chain::resume(&self.repository, &self.metrics, set, now_ms).await?;
+        let interval_ms = clock::millis(self.settings.changes_interval);
+        let chain =
+            Chain::resume(&self.repository, &self.metrics, set, interval_ms, now_ms).await?;
         self.metrics.observe_point(chain.end_ms);
         Ok(chain)
     }
@@ -248,9 +286,19 @@ impl Archiver {
                 self.end_current(reason);
                 return Ok(false);
             }
+            Polled::NeedsBase(reason) => {
+                // A node that has restarted has lost its pin, but another one may have the changes.
+                let first = *self.failures_before_gap.get_or_insert(self.consecutive_failures);
+                if self.consecutive_failures - first + 1 < self.source.endpoint_count() {
+                    return Err(ServiceError::Failed(reason).into());
+                }
+                self.end_current(reason);
+                return Ok(false);
+            }
             Polled::OtherCluster(start) => {
+                self.is_admitted = false;
                 let manifests = self.repository.manifests().await?;
-                lineage::admit(&start, &manifests, self.settings.admission)?;
+                self.guard.admit(&start, &manifests, self.settings.admission, now_ms).await?;
                 self.end_current("the endpoint is another cluster".to_owned());
                 return Ok(false);
             }
@@ -266,7 +314,9 @@ impl Archiver {
         match polled {
             Polled::Behind => return Ok(true),
             Polled::CaughtUp => (),
-            Polled::Ended(_) | Polled::OtherCluster(_) => self.previous = None,
+            Polled::Ended(_) | Polled::NeedsBase(_) | Polled::OtherCluster(_) => {
+                self.previous = None
+            }
         }
         Ok(is_behind)
     }
@@ -278,6 +328,9 @@ impl Archiver {
         // One attempt per endpoint may fail merely because a node is down.
         if self.base_failures > self.source.endpoint_count() {
             steps.push("take a base backup");
+        }
+        if self.is_storage_full {
+            steps.push("write to the full storage");
         }
         if steps.is_empty() { String::new() } else { format!("cannot {}", steps.join(" or ")) }
     }
@@ -299,6 +352,7 @@ impl Archiver {
         );
         self.metrics.gaps.inc();
         self.end_reason = reason;
+        self.failures_before_gap = None;
         self.current = None;
         self.previous = None;
     }
@@ -317,6 +371,9 @@ impl Archiver {
             {
                 ("a scheduled base was due", MAX_SCHEDULED_BASE_DELAY_MS)
             }
+            Some(current) if self.has_outgrown_base(current, now_ms) => {
+                ("the changes had outgrown the last base", MAX_SCHEDULED_BASE_DELAY_MS)
+            }
             Some(_) => {
                 self.base_attempts = 0;
                 self.base_failures = 0;
@@ -334,6 +391,8 @@ impl Archiver {
             source: Arc::clone(&self.source),
             metrics: self.metrics.clone(),
             admission: self.settings.admission,
+            guard: self.guard.clone(),
+            interval_ms: clock::millis(self.settings.changes_interval),
             reason: reason.to_owned(),
             newest_set: self.newest_set,
             now_ms,
@@ -343,20 +402,31 @@ impl Archiver {
         self.base.spawn(job.run().boxed());
     }
 
+    fn has_outgrown_base(&self, chain: &Chain, now_ms: u64) -> bool {
+        let min_age_ms = self.set_count.saturating_sub(1) * DELAY_PER_SET_MS;
+        chain.totals.body_bytes >= self.settings.min_change_bytes
+            && chain.totals.stored_bytes / MAX_CHANGES_PER_BASE >= chain.base_bytes
+            && now_ms.abs_diff(chain.manifest.created_ms) >= min_age_ms
+    }
+
     /// Handles the result of the last maintenance job, and starts the next one if it is due.
     fn maintain(&mut self, now_ms: u64) {
+        if !self.is_admitted {
+            return;
+        }
         let Some(set) = self.current.as_ref().map(|current| current.manifest.set) else { return };
         if let Some(Ok(outcome)) = self.maintenance.try_join_next() {
             self.failed_steps = outcome.failed_steps;
+            self.needs_maintenance_retry = outcome.needs_retry;
             if let Some(defect) = outcome.defect.filter(|defect| defect.set == set) {
                 self.end_current(defect.bad_file.to_string());
                 return;
             }
         }
-        let max_interval = if self.failed_steps.is_empty() {
-            MAX_MAINTENANCE_INTERVAL
-        } else {
+        let max_interval = if self.needs_maintenance_retry {
             MAX_MAINTENANCE_RETRY_INTERVAL
+        } else {
+            MAX_MAINTENANCE_INTERVAL
         };
         let Settings { base_interval, keep, .. } = self.settings;
         let interval_ms = clock::millis(base_interval.min(keep).min(max_interval));
@@ -374,12 +444,39 @@ impl Archiver {
         }
     }
 
+    /// Applies retention, which otherwise runs only after a successful write.
+    async fn handle_full_storage(&mut self, now_ms: u64) {
+        self.is_storage_full = true;
+        let interval_ms = clock::millis(self.settings.keep.min(MAX_RECLAIM_INTERVAL));
+        if self.reclaimed_ms.is_none_or(|last| now_ms.abs_diff(last) >= interval_ms) {
+            self.reclaimed_ms = Some(now_ms);
+            let pruned = Box::pin(self.reclaim(now_ms)).await;
+            report_retention(&pruned, &self.metrics);
+        }
+    }
+
+    async fn reclaim(&mut self, now_ms: u64) -> Result<Pruned> {
+        // The archiver of a restored copy must not apply its `--keep` to the archive of the original.
+        if !self.is_admitted {
+            let start = identify(&*self.source).await;
+            let start = start.inspect_err(|_| self.source.fail_over())?;
+            let manifests = self.repository.manifests().await?;
+            self.guard.admit(&start, &manifests, self.settings.admission, now_ms).await?;
+            self.is_admitted = true;
+        }
+        retention::prune(&self.repository, self.settings.keep, now_ms, Mode::Reclaim).await
+    }
+
     fn handle_success(&mut self) {
         if self.consecutive_failures > 0 {
             tracing::info!(failures = self.consecutive_failures, "archiving has resumed");
         }
         self.consecutive_failures = 0;
         self.consecutive_rejections = 0;
+        self.failures_before_gap = None;
+        self.is_storage_full = false;
+        self.is_admitted = true;
+        self.guard.reset();
         // The operator has admitted one cluster, not every one that appears at the endpoint later.
         self.settings.admission = Admission::Related;
     }
@@ -408,7 +505,7 @@ impl Archiver {
             tracing::warn!(error = format!("{error:#}"), failures, "archiving failed; retrying");
         }
         let has_untried_endpoint = service_error.is_some() && !failures.is_multiple_of(endpoints);
-        Ok(if has_untried_endpoint { SHORT_INTERVAL } else { POLL_INTERVAL })
+        Ok(if has_untried_endpoint { SHORT_INTERVAL } else { RETRY_INTERVAL })
     }
 }
 

@@ -8,13 +8,14 @@ use archive::{BaseRequest, Checkpoint, Frame, Start};
 use tokio_util::sync::CancellationToken;
 
 use super::chunk_writer::ChunkWriter;
-use super::lineage::{self, Admission, Relation};
+use super::lineage::{Admission, Relation};
 use super::metrics::Metrics;
 use super::source::{Received, Response, ServiceError, Source, out_of_order};
-use crate::format::{Manifest, Point, Segment, container, layout};
+use super::takeover::TakeoverGuard;
+use crate::format::{Manifest, Point, Segment, Writer, container, layout};
 use crate::lease::Lease;
 use crate::repository::{Manifests, Repository};
-use crate::storage::Creation;
+use crate::storage::{Creation, is_full};
 use crate::{clock, retention};
 
 /// The download of a base is logged after each multiple of this size.
@@ -26,6 +27,9 @@ pub(super) struct BaseJob {
     pub(super) source: Arc<dyn Source>,
     pub(super) metrics: Metrics,
     pub(super) admission: Admission,
+    pub(super) guard: TakeoverGuard,
+    /// The value of `--changes-every`.
+    pub(super) interval_ms: u64,
     pub(super) reason: String,
     /// The newest set that the archiver knew when it decided on this base.
     pub(super) newest_set: Option<u64>,
@@ -52,7 +56,7 @@ impl BaseJob {
         let body = self.source.post(archive::BASE_ROUTE, archive::encode(&request)).await?;
         let mut response = Response::new(body);
         let (start, encoded_start) = response.start().await?;
-        let relation = lineage::admit(&start, &manifests, self.admission)?;
+        let relation = self.guard.admit(&start, &manifests, self.admission, self.now_ms).await?;
         if relation != Relation::Same {
             stored_parts.clear();
         }
@@ -72,12 +76,14 @@ impl BaseJob {
             writer.write(&encoded_start).await?;
             let checkpoint = copy_parts(response, &mut writer, &stored_parts).await?;
             let segments = writer.finish().await?;
-            let manifest = self.manifest(set, start, &checkpoint, reason, segments);
+            // The archive's cluster may have come back during the transfer.
+            self.guard.admit(&start, &manifests, self.admission, self.now_ms).await?;
+            let manifest = self.manifest(set, start, &checkpoint, reason, segments).await;
             // Retention has deleted the chunks if the lease expired while this process was paused.
             self.repository.check_base_exists(&manifest).await?;
             anyhow::Ok((manifest, checkpoint))
         };
-        let outcome = self.stop.run_until_cancelled(transfer).await;
+        let outcome = self.stop.run_until_cancelled(Box::pin(transfer)).await;
         match outcome.context("the archiver is stopping").flatten() {
             Ok((manifest, checkpoint)) => self.commit(&manifest, checkpoint, lease).await,
             Err(error) => {
@@ -98,7 +104,7 @@ impl BaseJob {
     async fn stored_parts(&self, newest: Option<&Manifest>) -> Result<StoredParts> {
         let mut parts = StoredParts::new();
         let Some(manifest) = newest else { return Ok(parts) };
-        let chunks = self.repository.stored_chunks(manifest).await?;
+        let chunks = self.repository.stored_chunks(manifest.uploads()).await?;
         for segment in manifest.segments.iter().filter(|segment| chunks.check(segment).is_ok()) {
             if let Some(name) = &segment.reusable_part {
                 parts.insert(name.clone(), segment.clone());
@@ -116,7 +122,7 @@ impl BaseJob {
         }
     }
 
-    fn manifest(
+    async fn manifest(
         &self,
         set: u64,
         start: Start,
@@ -124,10 +130,13 @@ impl BaseJob {
         reason: String,
         segments: Vec<Segment>,
     ) -> Manifest {
+        let origin = self.source.origin(&start).await;
+        let writer =
+            Some(Writer { origin, interval_ms: self.interval_ms, written_ms: self.now_ms });
         let Start { service, history, ancestors, .. } = start;
         let point = Point { time_ms: checkpoint.time_ms, position: checkpoint.position.clone() };
         let created_ms = self.now_ms;
-        Manifest { set, service, history, ancestors, point, created_ms, reason, segments }
+        Manifest { set, service, history, ancestors, point, created_ms, reason, segments, writer }
     }
 
     async fn commit(
@@ -138,12 +147,15 @@ impl BaseJob {
     ) -> Result<()> {
         let file = container::encode(manifest, &archive::encode(&Frame::Checkpoint(checkpoint)));
         let path = layout::manifest(manifest.set);
-        // After a failure, the manifest may still appear. The lease then stays until it expires.
-        if self.repository.storage().create(&path, file.content).await? == Creation::AlreadyExists {
-            self.abandon(lease).await;
-            return Ok(());
+        match self.repository.storage().create(&path, file.content).await {
+            Ok(Creation::Created) => lease.release().await,
+            // The manifest may still appear, so the lease stays until it expires.
+            Err(error) if !is_full(&error) => return Err(error),
+            outcome => {
+                self.abandon(lease).await;
+                return outcome.map(drop);
+            }
         }
-        lease.release().await;
         self.metrics.bases.inc();
         let time = clock::format_time(manifest.point.time_ms);
         tracing::info!(

@@ -11,7 +11,9 @@ use super::metrics::Metrics;
 use super::source::{Received, Response, ServiceError, Source, out_of_order};
 use crate::catalog::Set;
 use crate::format::container::{self, MAX_BODY_BYTES};
-use crate::format::{self, BatchHeader, Container, Defect, Manifest, Point, layout};
+use crate::format::{
+    self, BatchHeader, Container, Defect, Manifest, Point, Totals, Writer, layout,
+};
 use crate::repository::{BadFile, Repository, separate_bad_file};
 use crate::storage::Creation;
 
@@ -29,6 +31,8 @@ pub(super) enum Polled {
     Behind,
     /// The set cannot be continued, for this reason.
     Ended(String),
+    /// The endpoint lacks the next changes, for this reason.
+    NeedsBase(String),
     OtherCluster(Start),
 }
 
@@ -37,6 +41,12 @@ pub(super) struct Chain {
     repository: Repository,
     metrics: Metrics,
     pub(super) manifest: Manifest,
+    /// The stored size of the base.
+    pub(super) base_bytes: u64,
+    /// The size of the stored batches.
+    pub(super) totals: Totals,
+    /// The value of `--changes-every`.
+    interval_ms: u64,
     tail: Tail,
     /// The time of the newest recoverable point, which includes the head.
     pub(super) end_ms: u64,
@@ -80,14 +90,19 @@ impl Chain {
         repository: &Repository,
         metrics: &Metrics,
         set: Set,
+        interval_ms: u64,
         now_ms: u64,
     ) -> Result<Self> {
         if let Some(bad_file) = set.defect() {
             return Err(bad_file.clone().into());
         }
+        let mut totals = Totals { stored_bytes: set.change_bytes(), body_bytes: 0 };
         let tail = if let Some(sequence) = set.batch_count().checked_sub(1) {
             let batch = repository.batch(&set.manifest.header, sequence).await?;
             let checkpoint = checkpoint_of(&batch, layout::batch(set.number(), sequence))?;
+            let earlier_bytes =
+                batch.header.totals.map_or(totals.stored_bytes, |earlier| earlier.body_bytes);
+            totals.body_bytes = earlier_bytes + batch.body_bytes as u64;
             Tail::of(&batch.header, batch.checksum, checkpoint)
         } else {
             Tail {
@@ -101,6 +116,9 @@ impl Chain {
         Ok(Self {
             repository: repository.clone(),
             metrics: metrics.clone(),
+            base_bytes: set.manifest.header.stored_bytes(),
+            totals,
+            interval_ms,
             // The list of chunks is large, and of no use here.
             manifest: Manifest { segments: Vec::new(), ..set.manifest.header },
             tail,
@@ -140,19 +158,28 @@ impl Chain {
             return Ok(Polled::OtherCluster(start));
         }
         match read_batch(response, encoded_start.into()).await? {
-            Ok(batch) => self.store(start, batch, now_ms).await,
+            Ok(batch) => self.store(source, start, batch, now_ms).await,
             // The cursor may be old only because another archiver has gone ahead.
-            Err(reason) => Ok(self.skip_stored_batches().await?.unwrap_or(Polled::Ended(reason))),
+            Err(reason) => {
+                Ok(self.skip_stored_batches().await?.unwrap_or(Polled::NeedsBase(reason)))
+            }
         }
     }
 
-    async fn store(&mut self, start: Start, batch: Batch, now_ms: u64) -> Result<Polled> {
+    async fn store(
+        &mut self,
+        source: &dyn Source,
+        start: Start,
+        batch: Batch,
+        now_ms: u64,
+    ) -> Result<Polled> {
         let is_cursor_due = batch.checkpoint.cursor != self.tail.checkpoint.cursor
             && now_ms.abs_diff(self.batch_written_ms) >= CURSOR_INTERVAL_MS;
         if !batch.has_changes && !is_cursor_due {
             self.empty_responses = self.empty_responses.saturating_add(1);
             if self.empty_responses <= EAGER_HEADS || self.is_head_due(now_ms) {
-                self.write_head(&batch.checkpoint, &batch.frames, now_ms).await?;
+                let writer = self.writer(source, &start, now_ms).await;
+                self.write_head(&batch.checkpoint, &batch.frames, writer).await?;
             }
             return Ok(Polled::CaughtUp);
         }
@@ -165,10 +192,11 @@ impl Chain {
         self.empty_responses = 0;
         // The head reveals the loss of the newest batches, which nothing else refers to.
         if self.is_head_due(now_ms) {
+            let writer = self.writer(source, &start, now_ms).await;
             let checkpoint = self.tail.checkpoint.clone();
             let frames = [Frame::Start(start), Frame::Checkpoint(checkpoint.clone()), Frame::End];
             let frames: Vec<u8> = frames.iter().flat_map(archive::encode).collect();
-            self.write_head(&checkpoint, &frames, now_ms).await?;
+            self.write_head(&checkpoint, &frames, writer).await?;
         }
         Ok(if is_full { Polled::Behind } else { Polled::CaughtUp })
     }
@@ -176,6 +204,7 @@ impl Chain {
     async fn append(&mut self, batch: Batch) -> Result<Creation> {
         let Batch { frames, checkpoint, has_operations, .. } = batch;
         let header = BatchHeader { has_operations, ..self.next_header(&checkpoint) };
+        let body_bytes = frames.len() as u64;
         let file_header = header.clone();
         let file = runtime::spawn_blocking("encode_changes", move || {
             container::encode(&file_header, &frames)
@@ -186,7 +215,8 @@ impl Chain {
         let creation = self.repository.storage().create(&path, file.content).await?;
         if creation == Creation::Created {
             self.metrics.change_bytes.add(bytes);
-            self.advance(Tail::of(&header, file.checksum, checkpoint));
+            let size = Totals { stored_bytes: bytes, body_bytes };
+            self.advance(Tail::of(&header, file.checksum, checkpoint), size);
         }
         Ok(creation)
     }
@@ -195,13 +225,19 @@ impl Chain {
         self.head_written_ms.is_none_or(|written| now_ms.abs_diff(written) >= HEAD_INTERVAL_MS)
     }
 
+    async fn writer(&self, source: &dyn Source, start: &Start, now_ms: u64) -> Writer {
+        let origin = source.origin(start).await;
+        Writer { origin, interval_ms: self.interval_ms, written_ms: now_ms }
+    }
+
     async fn write_head(
         &mut self,
         checkpoint: &Checkpoint,
         frames: &[u8],
-        now_ms: u64,
+        writer: Writer,
     ) -> Result<()> {
-        let header = self.next_header(checkpoint);
+        let now_ms = writer.written_ms;
+        let header = BatchHeader { writer: Some(writer), ..self.next_header(checkpoint) };
         // After a failover to a node with a slower clock, the stored head is the better one.
         if header.point.time_ms < self.end_ms {
             return Ok(());
@@ -221,10 +257,14 @@ impl Chain {
             point: self.tail.point.advance(checkpoint),
             previous_operations: self.tail.last_operations,
             has_operations: false,
+            totals: Some(self.totals),
+            writer: None,
         }
     }
 
-    fn advance(&mut self, tail: Tail) {
+    fn advance(&mut self, tail: Tail, size: Totals) {
+        self.totals.stored_bytes += size.stored_bytes;
+        self.totals.body_bytes += size.body_bytes;
         self.end_ms = tail.point.time_ms;
         self.tail = tail;
     }
@@ -233,22 +273,23 @@ impl Chain {
     async fn skip_stored_batches(&mut self) -> Result<Option<Polled>> {
         let mut outcome = None;
         loop {
-            match separate_bad_file(self.read_next_batch().await)? {
-                Ok(tail) => self.advance(tail),
+            match separate_bad_file(self.skip_next_batch().await)? {
+                Ok(()) => outcome = Some(Polled::Behind),
                 Err(BadFile { defect: Defect::Missing, .. }) => return Ok(outcome),
                 Err(bad_file) => return Ok(Some(Polled::Ended(bad_file.to_string()))),
             }
-            outcome = Some(Polled::Behind);
         }
     }
 
-    async fn read_next_batch(&self) -> Result<Tail> {
+    async fn skip_next_batch(&mut self) -> Result<()> {
         let batch = self.repository.batch(&self.manifest, self.tail.next_sequence).await?;
         let path = layout::batch(self.manifest.set, self.tail.next_sequence);
         if batch.header.previous != self.tail.checksum {
             return Err(BadFile { path, defect: Defect::Misplaced }.into());
         }
-        Ok(Tail::of(&batch.header, batch.checksum, checkpoint_of(&batch, path)?))
+        let size = Totals { stored_bytes: batch.stored_bytes, body_bytes: batch.body_bytes as u64 };
+        self.advance(Tail::of(&batch.header, batch.checksum, checkpoint_of(&batch, path)?), size);
+        Ok(())
     }
 }
 

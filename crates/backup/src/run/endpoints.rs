@@ -1,5 +1,6 @@
 //! The [`Source`] that reaches a service over HTTP, directly or through a gateway.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use api::archive_status::ARCHIVE_STATUS;
 use api::replica::MEMBER_URLS_HEADER;
+use archive::Start;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cli::companion::SharedArgs;
@@ -19,9 +21,11 @@ use mutex::Mutex;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use super::source::{Body, ServiceError, Source};
+use super::probe;
+use super::source::{Body, NodeStatus, ServiceError, Source};
 use super::standby_pins::StandbyPins;
 use crate::credentials::ClientFactory;
+use crate::format::Origin;
 use crate::service::Service;
 
 /// The time after which the archiver leaves a stalled node.
@@ -43,6 +47,10 @@ pub(crate) struct Endpoints {
     /// An endpoint has identified itself as a replica node. A gateway follows the members by itself.
     is_replica: AtomicBool,
     standby_pins: Mutex<StandbyPins>,
+    /// An endpoint has served a route of the archiver.
+    has_served: AtomicBool,
+    /// The IDs that the clusters publish, by their history.
+    cluster_ids: Mutex<HashMap<String, String>>,
 }
 
 struct Endpoint {
@@ -80,6 +88,8 @@ impl Endpoints {
             is_coordinator: AtomicBool::new(false),
             is_replica: AtomicBool::new(false),
             standby_pins: Mutex::default(),
+            has_served: AtomicBool::new(false),
+            cluster_ids: Mutex::default(),
         })
     }
 
@@ -152,6 +162,26 @@ impl Endpoints {
         }
     }
 
+    fn post_failure(&self, url: &Url, error: &client::Error) -> ServiceError {
+        // A proxy can drop its route while the nodes behind it restart.
+        if error.status == Some(StatusCode::NOT_FOUND) && self.has_served.load(Ordering::Relaxed) {
+            return ServiceError::Failed(format!("the request to {url} failed: {}", error.detail));
+        }
+        failure(url, error)
+    }
+
+    /// Returns the ID that the current endpoint publishes.
+    async fn cluster_id(&self, start: &Start) -> Option<String> {
+        let known = self.cluster_ids.lock().get(&start.history).cloned();
+        if known.is_some() {
+            return known;
+        }
+        let endpoint = probe::address(&self.current_endpoint().url);
+        let node = probe::node(&self.clients, &start.service, &endpoint).await?;
+        self.cluster_ids.lock().insert(start.history.clone(), node.cluster_id.clone());
+        Some(node.cluster_id)
+    }
+
     fn renew_standby_pins(&self, current: &Url, request: &Bytes) {
         let urls = self.endpoints.iter().map(|endpoint| &endpoint.url);
         let mut pins = self.standby_pins.lock();
@@ -171,7 +201,9 @@ impl Source for Endpoints {
         let timeout = if route == archive::BASE_ROUTE { BASE_TIMEOUT } else { CHANGES_TIMEOUT };
         let call = client.call(Method::POST, route).body(archive::MEDIA_TYPE, request);
         let response = call.accept(archive::MEDIA_TYPE).timeout(timeout).stream().await;
-        let response = response.map_err(|error| failure(url, &error))?.idle_timeout(timeout);
+        let response =
+            response.map_err(|error| self.post_failure(url, &error))?.idle_timeout(timeout);
+        self.has_served.store(true, Ordering::Relaxed);
         if self.is_replica.load(Ordering::Relaxed)
             && let Some(listed) = response.headers.get(MEMBER_URLS_HEADER)
         {
@@ -192,6 +224,22 @@ impl Source for Endpoints {
 
     fn endpoint_count(&self) -> usize {
         self.endpoints.len() + self.members.lock().len()
+    }
+
+    async fn origin(&self, start: &Start) -> Origin {
+        let cluster_id = self.cluster_id(start).await;
+        let members = self.members.lock();
+        let endpoints = self.endpoints.iter().chain(members.iter());
+        let endpoints = endpoints.map(|endpoint| probe::address(&endpoint.url)).collect();
+        Origin { machine: probe::MACHINE.clone(), endpoints, cluster_id }
+    }
+
+    async fn probe(&self, service: &str, endpoints: &[String]) -> Vec<NodeStatus> {
+        let mut probes = Vec::new();
+        for endpoint in endpoints {
+            probes.push(probe::node(&self.clients, service, endpoint));
+        }
+        join_all(probes).await.into_iter().flatten().collect()
     }
 }
 

@@ -8,6 +8,7 @@ use super::metrics::Metrics;
 use crate::catalog::Set;
 use crate::repository::{BadFile, Repository, separate_bad_file};
 use crate::retention::{self, Mode, Pruned};
+use crate::storage::is_protected;
 
 pub(super) struct Maintenance {
     pub(super) repository: Repository,
@@ -30,21 +31,18 @@ pub(super) struct Outcome {
     pub(super) defect: Option<SetDefect>,
     /// The steps that have failed, as operators know them.
     pub(super) failed_steps: Vec<&'static str>,
+    /// A step has failed for another reason than a lock, which would outlast a retry.
+    pub(super) needs_retry: bool,
 }
 
 impl Maintenance {
     pub(super) async fn run(self) -> Outcome {
         let mut outcome = Outcome::default();
-        match retention::prune(&self.repository, self.keep, self.now_ms, Mode::Delete).await {
-            Ok(Pruned { files: 0, .. }) => (),
-            Ok(Pruned { sets, files, bytes }) => {
-                tracing::info!(?sets, files, bytes, "retention removed files");
-            }
-            Err(error) => {
-                self.metrics.retention_failures.inc();
-                tracing::warn!(error = format!("{error:#}"), "retention failed");
-                outcome.failed_steps.push("apply retention");
-            }
+        let pruned = retention::prune(&self.repository, self.keep, self.now_ms, Mode::Delete).await;
+        report_retention(&pruned, &self.metrics);
+        if let Err(error) = pruned {
+            outcome.failed_steps.push("apply retention");
+            outcome.needs_retry = !is_protected(&error);
         }
         match separate_bad_file(self.check_set().await) {
             Ok(Ok(())) => (),
@@ -53,6 +51,7 @@ impl Maintenance {
                 self.metrics.storage_failures.inc();
                 tracing::warn!(error = format!("{error:#}"), "cannot check the newest set");
                 outcome.failed_steps.push("check the newest set");
+                outcome.needs_retry = true;
             }
         }
         outcome
@@ -63,6 +62,20 @@ impl Maintenance {
         match Set::load(&self.repository, manifest).await?.defect() {
             Some(bad_file) => Err(bad_file.clone().into()),
             None => Ok(()),
+        }
+    }
+}
+
+/// Logs and counts the result of retention.
+pub(super) fn report_retention(pruned: &Result<Pruned>, metrics: &Metrics) {
+    match pruned {
+        Ok(Pruned { files: 0, .. }) => (),
+        Ok(Pruned { sets, files, bytes }) => {
+            tracing::info!(?sets, files, bytes, "retention removed files");
+        }
+        Err(error) => {
+            metrics.retention_failures.inc();
+            tracing::warn!(error = format!("{error:#}"), "retention failed");
         }
     }
 }

@@ -8,10 +8,12 @@ pub(crate) mod endpoints;
 pub(crate) mod lineage;
 mod maintenance;
 pub(crate) mod metrics;
+mod probe;
 pub(crate) mod retire;
 pub(crate) mod source;
 mod standby_pins;
 mod status;
+mod takeover;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,6 +33,12 @@ use crate::repository::Repository;
 use crate::service::Service;
 use crate::storage::Location;
 
+/// Smaller changes replay within seconds, so a base would save little.
+const MIN_CHANGE_BYTES: u64 = 64 << 20;
+const MIN_CHANGES_INTERVAL: Duration = Duration::from_millis(100);
+/// The archiver's readiness and the pins of the services need a request within every minute.
+const MAX_CHANGES_INTERVAL: Duration = Duration::from_secs(30);
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunArgs {
     /// Service to archive. It can be omitted if --endpoint names its nodes.
@@ -40,7 +48,12 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "ARCHIVE", env = "ARCHIVE")]
     to: Location,
 
-    /// Interval between base backups. A restore replays the changes since the last one.
+    /// Interval at which changes are stored, from 100ms to 30s. A longer one makes fewer requests to S3,
+    /// and a disaster loses more writes.
+    #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = parse_changes_interval)]
+    changes_every: Duration,
+
+    /// Longest interval between base backups. A restore replays the changes since the last one.
     #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = clock::parse_duration)]
     base_every: Duration,
 
@@ -48,13 +61,19 @@ pub(crate) struct RunArgs {
     #[arg(long, default_value = "7d", value_name = "DURATION", value_parser = clock::parse_duration)]
     keep: Duration,
 
-    /// Continue the archive of a cluster from which this one was not restored.
+    /// Continue the archive of a cluster from which this one was not restored, or which still runs.
     #[arg(long)]
     allow_other_cluster: bool,
 
     /// Serve /metrics, /livez and /readyz at this address, without TLS or tokens.
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<SocketAddr>,
+}
+
+fn parse_changes_interval(text: &str) -> Result<Duration, &'static str> {
+    let allowed = MIN_CHANGES_INTERVAL..=MAX_CHANGES_INTERVAL;
+    let interval = clock::parse_duration(text).ok();
+    interval.filter(|interval| allowed.contains(interval)).ok_or("use a duration from 100ms to 30s")
 }
 
 #[expect(clippy::disallowed_methods, reason = "the tasks end with their `JoinSet`")]
@@ -76,7 +95,13 @@ pub(crate) async fn run(args: RunArgs, shared: &SharedArgs) -> Result<()> {
     }
 
     let admission = if args.allow_other_cluster { Admission::Any } else { Admission::Related };
-    let settings = Settings { base_interval: args.base_every, keep: args.keep, admission };
+    let settings = Settings {
+        changes_interval: args.changes_every,
+        base_interval: args.base_every,
+        min_change_bytes: MIN_CHANGE_BYTES,
+        keep: args.keep,
+        admission,
+    };
     let keep = humantime::format_duration(args.keep);
     tracing::info!(archive = %repository, %keep, "started");
     Box::pin(Archiver::new(repository, source, settings, metrics, stop).run()).await

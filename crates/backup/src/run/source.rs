@@ -1,10 +1,12 @@
 //! The service from which the archiver reads frames.
 
-use archive::{Frame, Start};
+use archive::{ChangesRequest, Frame, Start};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+
+use crate::format::Origin;
 
 /// A failure of the service, as opposed to one of the storage.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +31,28 @@ pub(crate) trait Source: Send + Sync {
     fn fail_over(&self);
 
     fn endpoint_count(&self) -> usize;
+
+    /// Returns the addresses of the cluster that has just sent `start`.
+    async fn origin(&self, start: &Start) -> Origin;
+
+    /// Returns the state of the nodes of `service` that respond at `endpoints`.
+    async fn probe(&self, service: &str, endpoints: &[String]) -> Vec<NodeStatus>;
+}
+
+/// The state that a node shows without a token.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeStatus {
+    pub(crate) endpoint: String,
+    pub(crate) cluster_id: String,
+    pub(crate) is_ready: bool,
+}
+
+/// Returns the history of the current endpoint. No cluster has that of the request, so it pins no log.
+pub(crate) async fn identify(source: &dyn Source) -> Result<Start, ServiceError> {
+    let request = ChangesRequest::new(String::new(), Bytes::new(), 0);
+    let body = source.post(archive::CHANGES_ROUTE, archive::encode(&request)).await?;
+    let (start, _encoded) = Response::new(body).start().await?;
+    Ok(start)
 }
 
 /// A frame, and its bytes as the service has sent them.

@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tempfile::NamedTempFile;
 
-use super::{Creation, FileEntry, Storage};
+use super::{Creation, FileEntry, Storage, lacks_space};
 
 /// The folder in which a file is written before it gets its name.
 const STAGING_FOLDER: &str = "incomplete";
@@ -61,12 +61,15 @@ impl Directory {
 impl Storage for Directory {
     async fn create(&self, path: &str, content: Bytes) -> Result<Creation> {
         self.blocking("write", path, move |root, path| {
-            let creation = match stage(root, path, &content)?.persist_noclobber(path) {
+            let created = stage(root, path, &content)
+                .and_then(|file| file.persist_noclobber(path).map_err(|failed| failed.error));
+            let is_taken = |error: &io::Error| {
+                (error.kind() == ErrorKind::AlreadyExists || lacks_space(error)) && path.exists()
+            };
+            let creation = match created {
                 Ok(_) => Creation::Created,
-                Err(failed) if failed.error.kind() == ErrorKind::AlreadyExists => {
-                    Creation::AlreadyExists
-                }
-                Err(failed) => return Err(failed.error),
+                Err(error) if is_taken(&error) => Creation::AlreadyExists,
+                Err(error) => return Err(error),
             };
             // Also for an existing file, whose writer may have crashed before this step.
             sync_parent(path)?;
@@ -88,14 +91,19 @@ impl Storage for Directory {
         Ok(content.map(Bytes::from))
     }
 
-    async fn files(&self, folder: &str) -> Result<Vec<FileEntry>> {
-        self.blocking("list", folder, |_, folder| {
+    async fn files_after(&self, folder: &str, after: &str) -> Result<Vec<FileEntry>> {
+        let after = after.to_owned();
+        self.blocking("list", folder, move |_, folder| {
             let mut files = Vec::new();
             for entry in entries(folder)? {
                 let entry = entry?;
+                let name = name_of(&entry);
+                if name <= after {
+                    continue;
+                }
                 let metadata = if_found(fs::metadata(entry.path()))?;
                 if let Some(metadata) = metadata.filter(fs::Metadata::is_file) {
-                    files.push(FileEntry { name: name_of(&entry), bytes: metadata.len() });
+                    files.push(FileEntry { name, bytes: metadata.len() });
                 }
             }
             Ok(files)
@@ -221,6 +229,7 @@ mod tests {
 
         storage.replace("a/b/c", "three".into()).await.unwrap();
         assert_eq!(storage.files("a/b").await.unwrap(), [FileEntry { name: "c".into(), bytes: 5 }]);
+        assert_eq!(storage.files_after("a/b", "c").await.unwrap(), []);
         assert_eq!(storage.folders("a").await.unwrap(), ["b"]);
         assert_eq!(storage.files(STAGING_FOLDER).await.unwrap(), []);
 

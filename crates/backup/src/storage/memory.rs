@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::io::{self, ErrorKind};
 use std::sync::{Mutex, MutexGuard};
 
 use anyhow::{Result, ensure};
@@ -30,6 +31,12 @@ pub(crate) struct State {
     pub(crate) faults: BTreeMap<usize, Fault>,
     pub(crate) is_down: bool,
     pub(crate) ignores_conditions: bool,
+    /// The number of bytes above which writes fail.
+    pub(crate) capacity: Option<usize>,
+    /// The prefix of the paths that cannot be deleted.
+    pub(crate) protected: Option<String>,
+    /// The number of files that listings have returned.
+    pub(crate) listed_files: usize,
 }
 
 #[derive(Default)]
@@ -67,6 +74,24 @@ impl Memory {
 }
 
 impl State {
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.files.values().map(Bytes::len).sum()
+    }
+
+    fn check_space(&self, bytes: usize) -> io::Result<()> {
+        if self.capacity.is_some_and(|capacity| self.used_bytes() + bytes > capacity) {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
+    fn check_deletion(&self, path: &str) -> io::Result<()> {
+        if self.protected.as_deref().is_some_and(|prefix| path.starts_with(prefix)) {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
+        Ok(())
+    }
+
     fn below<'a>(&'a self, folder: &'a str) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
         self.files.iter().filter_map(move |(path, content)| {
             Some((path.strip_prefix(folder)?.strip_prefix('/')?, content))
@@ -77,6 +102,7 @@ impl State {
 #[async_trait]
 impl Storage for Memory {
     async fn create(&self, path: &str, content: Bytes) -> Result<Creation> {
+        self.state().check_space(content.len())?;
         self.apply(|state| {
             if state.files.contains_key(path) && !state.ignores_conditions {
                 return Creation::AlreadyExists;
@@ -88,6 +114,7 @@ impl Storage for Memory {
     }
 
     async fn replace(&self, path: &str, content: Bytes) -> Result<()> {
+        self.state().check_space(content.len())?;
         self.apply(|state| drop(state.files.insert(path.to_owned(), content))).await
     }
 
@@ -95,12 +122,14 @@ impl Storage for Memory {
         self.apply(|state| state.files.get(path).cloned()).await
     }
 
-    async fn files(&self, folder: &str) -> Result<Vec<FileEntry>> {
+    async fn files_after(&self, folder: &str, after: &str) -> Result<Vec<FileEntry>> {
         self.apply(|state| {
             let mut files = Vec::new();
             for (name, content) in state.below(folder).filter(|(name, _)| !name.contains('/')) {
                 files.push(FileEntry { name: name.to_owned(), bytes: content.len() as u64 });
             }
+            files.retain(|file| file.name.as_str() > after);
+            state.listed_files += files.len();
             // No caller may depend on the order.
             files.reverse();
             files
@@ -119,7 +148,9 @@ impl Storage for Memory {
 
     async fn delete(&self, folder: &str, names: Vec<String>) -> Result<()> {
         for name in names {
-            self.apply(|state| state.files.remove(&format!("{folder}/{name}"))).await?;
+            let path = format!("{folder}/{name}");
+            self.state().check_deletion(&path)?;
+            self.apply(|state| state.files.remove(&path)).await?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! **Invariant:** a file appears complete or not at all, and is durable when its write returns.
 
 mod directory;
+mod location;
 #[cfg(test)]
 pub(crate) mod memory;
 mod s3;
@@ -11,15 +12,14 @@ mod s3_signing;
 mod s3_upload;
 
 use std::fmt;
-use std::path::{Path, PathBuf};
-use std::str::FromStr;
-use std::sync::Arc;
+use std::io::{self, ErrorKind};
 
 use anyhow::Result;
 use async_trait::async_trait;
 use bytes::Bytes;
 
 pub(crate) use directory::Directory;
+pub(crate) use location::Location;
 
 /// The outcome of a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,12 @@ pub(crate) trait Storage: fmt::Display + Send + Sync {
     async fn read(&self, path: &str) -> Result<Option<Bytes>>;
 
     /// Lists the files of a folder in any order. A missing folder is empty.
-    async fn files(&self, folder: &str) -> Result<Vec<FileEntry>>;
+    async fn files(&self, folder: &str) -> Result<Vec<FileEntry>> {
+        self.files_after(folder, "").await
+    }
+
+    /// Lists only the files whose names sort after `after`.
+    async fn files_after(&self, folder: &str, after: &str) -> Result<Vec<FileEntry>>;
 
     /// Lists the names of the subfolders of a folder in any order.
     async fn folders(&self, folder: &str) -> Result<Vec<String>>;
@@ -70,67 +75,16 @@ pub(crate) trait Storage: fmt::Display + Send + Sync {
 #[error("{0}")]
 pub(crate) struct Misconfigured(pub(crate) String);
 
-/// The address of an archive, as users write it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Location {
-    Directory(PathBuf),
-    S3 { bucket: String, prefix: String },
+/// Returns true if a write has failed because the disk is full, or a quota is exhausted.
+pub(crate) fn is_full(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(lacks_space)
 }
 
-impl Location {
-    /// Opens the storage. `ca_file` has further CAs to trust for S3.
-    pub(crate) async fn open(&self, ca_file: Option<&Path>) -> Result<Arc<dyn Storage>> {
-        Ok(match self {
-            Self::Directory(path) => Arc::new(Directory::open(path)?),
-            Self::S3 { bucket, prefix } => Arc::new(s3::S3::open(bucket, prefix, ca_file).await?),
-        })
-    }
-
-    /// Like [`Self::open`], and creates a missing directory.
-    pub(crate) async fn open_or_create(&self, ca_file: Option<&Path>) -> Result<Arc<dyn Storage>> {
-        if let Self::Directory(path) = self {
-            Directory::create_root(path)?;
-        }
-        self.open(ca_file).await
-    }
+fn lacks_space(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-impl FromStr for Location {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const EXPECTED: &str = "use a directory or s3://BUCKET/PREFIX, and name an S3 server \
-                                other than Amazon's in AWS_ENDPOINT_URL";
-        match text.split_once("://") {
-            None if !text.is_empty() => Ok(Self::Directory(text.into())),
-            Some(("file", path)) if path.starts_with('/') => Ok(Self::Directory(path.into())),
-            Some(("s3", rest)) => {
-                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-                if bucket.is_empty() || !bucket.chars().all(is_allowed) {
-                    return Err(EXPECTED);
-                }
-                let prefix = prefix.trim_matches('/').to_owned();
-                Ok(Self::S3 { bucket: bucket.to_owned(), prefix })
-            }
-            _ => Err(EXPECTED),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn location_is_directory_or_bucket_with_prefix() {
-        let s3 = |prefix: &str| Location::S3 { bucket: "b".into(), prefix: prefix.into() };
-        assert_eq!("s3://b".parse(), Ok(s3("")));
-        assert_eq!("s3://b/site/broker/".parse(), Ok(s3("site/broker")));
-        assert_eq!("file:///srv/a".parse(), Ok(Location::Directory("/srv/a".into())));
-        assert_eq!("archive".parse(), Ok(Location::Directory("archive".into())));
-        for invalid in ["", "s3://", "s3://key:secret@b", "gs://b", "https://host/b"] {
-            assert!(invalid.parse::<Location>().is_err(), "{invalid}");
-        }
-    }
+/// Returns true if a deletion has failed because a lock or a policy protects the file.
+pub(crate) fn is_protected(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().map(io::Error::kind) == Some(ErrorKind::PermissionDenied)
 }

@@ -6,6 +6,7 @@
 //! 5xx, 429, 408 and the 409 of concurrent conditional writes.
 
 use std::fmt;
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::TlsConfig;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
 use object_store::{
     BackoffConfig, Error, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
@@ -29,11 +30,17 @@ use super::{Creation, FileEntry, Misconfigured, Storage};
 /// service before its pin on the log expires.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The error codes and the status with which servers report that a bucket is full.
+const FULL_SIGNS: [&str; 3] = ["QuotaExceeded", "StorageFull", "507 Insufficient Storage"];
+const WITHOUT_KEYS: &str = "AWS_ACCESS_KEY_ID is not set, so the role of the pod or machine is used; \
+                            AWS_PROFILE and ~/.aws are not read, but `aws configure \
+                            export-credentials --format env` prints the variables of a profile";
 
 pub(super) struct S3 {
     client: AmazonS3,
     bucket: String,
     prefix: Path,
+    has_keys: bool,
 }
 
 impl S3 {
@@ -48,16 +55,30 @@ impl S3 {
         let trust = trust.context("cannot load the CA certificates for S3")?.unwrap_or_default();
         let setting = if bundle.is_some() { "AWS_CA_BUNDLE" } else { "--ca-file" };
         crate::credentials::FILES.watch_tls(setting, &trust);
+        Self::build(AmazonS3Builder::from_env(), bucket, prefix, &trust).await
+    }
+
+    async fn build(
+        mut builder: AmazonS3Builder,
+        bucket: &str,
+        prefix: &str,
+        trust: &TlsConfig,
+    ) -> Result<Self> {
+        // Object Lock requires a checksum. This one costs nothing, because the signature needs it too.
+        if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        let has_keys = builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_some();
         let backoff = BackoffConfig { max_backoff: MAX_RETRY_DELAY, ..BackoffConfig::default() };
-        let client = AmazonS3Builder::from_env()
+        let client = builder
             .with_bucket_name(bucket)
             .with_retry(RetryConfig { backoff, max_retries: 10, retry_timeout: RETRY_TIMEOUT })
-            .with_http_connector(Connector::new(&trust).await?)
+            .with_http_connector(Connector::new(trust).await?)
             .with_crypto_provider(Arc::new(Sha256Signing))
             .build()
             .context("the AWS_* variables are invalid")?;
         let prefix = Path::parse(prefix).context("the prefix of the archive is invalid")?;
-        Ok(Self { client, bucket: bucket.to_owned(), prefix })
+        Ok(Self { client, bucket: bucket.to_owned(), prefix, has_keys })
     }
 
     fn key(&self, path: &str) -> Path {
@@ -66,7 +87,13 @@ impl S3 {
 
     /// Describes a failed request. The text of `error` already includes its causes.
     fn failure(&self, verb: &str, path: &str, error: &Error) -> anyhow::Error {
-        let text = format!("cannot {verb} {self}/{path}: {error}");
+        let mut text = format!("cannot {verb} {self}/{path}: {error}");
+        if FULL_SIGNS.iter().any(|sign| text.contains(sign)) {
+            return io::Error::new(ErrorKind::StorageFull, text).into();
+        }
+        if !self.has_keys {
+            text = format!("{text}; {WITHOUT_KEYS}");
+        }
         let remedy = match error {
             Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
                 "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the bucket's policy"
@@ -75,6 +102,23 @@ impl S3 {
             _ => return anyhow::Error::msg(text),
         };
         Misconfigured(format!("{text}; {remedy}")).into()
+    }
+
+    fn deletion_failure(&self, folder: &str, error: &Error) -> anyhow::Error {
+        // The cause omits the keys of the request, of which there can be 1,000.
+        let cause = match error {
+            Error::PermissionDenied { source, .. } => source,
+            // `object_store` has no public type for the rejection of one key.
+            Error::Generic { source, .. } if source.to_string().contains("failed for key") => {
+                source
+            }
+            _ => return self.failure("delete from", folder, error),
+        };
+        let text = format!(
+            "cannot delete from {self}/{folder}: {cause}; allow s3:DeleteObject, or make --keep longer \
+             than the bucket's lock"
+        );
+        io::Error::new(ErrorKind::PermissionDenied, text).into()
     }
 }
 
@@ -102,15 +146,20 @@ impl Storage for S3 {
         }
     }
 
-    async fn files(&self, folder: &str) -> Result<Vec<FileEntry>> {
+    async fn files_after(&self, folder: &str, after: &str) -> Result<Vec<FileEntry>> {
         let key = self.key(folder);
         let depth = key.parts().count() + 1;
-        let mut objects = self.client.list(Some(&key));
+        let mut objects = if after.is_empty() {
+            self.client.list(Some(&key))
+        } else {
+            self.client.list_with_offset(Some(&key), &self.key(&format!("{folder}/{after}")))
+        };
         let mut files = Vec::new();
         while let Some(object) = objects.next().await {
             let object = object.map_err(|error| self.failure("list", folder, &error))?;
             if let Some(name) = object.location.filename()
                 && object.location.parts().count() == depth
+                && name > after
             {
                 files.push(FileEntry { name: name.to_owned(), bytes: object.size });
             }
@@ -130,7 +179,7 @@ impl Storage for S3 {
         let keys = names.into_iter().map(move |name| Ok(folder_key.clone().join(name)));
         let deletions = self.client.delete_stream(stream::iter(keys).boxed());
         let outcome = deletions.try_for_each(|_key| async { Ok(()) }).await;
-        outcome.map_err(|error| self.failure("delete from", folder, &error))
+        outcome.map_err(|error| self.deletion_failure(folder, &error))
     }
 }
 
@@ -138,5 +187,87 @@ impl fmt::Display for S3 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "s3://{}", self.bucket)?;
         self.prefix.parts().try_for_each(|part| write!(f, "/{}", part.as_ref()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::request::Parts;
+    use http_body_util::BodyExt as _;
+    use hyper::body::Incoming;
+    use hyper::server::conn::http1;
+    use hyper::service::service_fn;
+    use hyper_util::rt::TokioIo;
+    use mutex::Mutex;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::storage::{is_full, is_protected};
+
+    /// Returns a bucket on loopback. Its keys keep the client away from any metadata service.
+    async fn bucket() -> (S3, TcpListener) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let builder = AmazonS3Builder::new()
+            .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
+            .with_access_key_id("key")
+            .with_secret_access_key("secret");
+        (S3::build(builder, "b", "p", &TlsConfig::default()).await.unwrap(), listener)
+    }
+
+    /// Serves one request, and returns its head.
+    async fn respond(listener: &TcpListener, status: u16, body: &'static str) -> Parts {
+        let received = &Mutex::new(None);
+        let service = service_fn(move |request: http::Request<Incoming>| async move {
+            let (head, content) = request.into_parts();
+            content.collect().await.unwrap();
+            *received.lock() = Some(head);
+            http::Response::builder().status(status).header("etag", "\"1\"").body(body.to_owned())
+        });
+        let stream = TokioIo::new(listener.accept().await.unwrap().0);
+        // The client may close the connection first.
+        let _outcome =
+            http1::Builder::new().keep_alive(false).serve_connection(stream, service).await;
+        received.lock().take().unwrap()
+    }
+
+    #[tokio::test]
+    async fn every_upload_has_checksum() {
+        const SHA256_OF_ABC: &str = "ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=";
+        let (s3, server) = bucket().await;
+        let (created, head) = tokio::join!(s3.create("a", "abc".into()), respond(&server, 200, ""));
+        assert_eq!(created.unwrap(), Creation::Created);
+        assert_eq!(head.headers["x-amz-checksum-sha256"], SHA256_OF_ABC);
+        let (_, head) = tokio::join!(s3.replace("a", "abc".into()), respond(&server, 200, ""));
+        assert_eq!(head.headers["x-amz-checksum-sha256"], SHA256_OF_ABC);
+    }
+
+    #[tokio::test]
+    async fn server_skips_start_of_listing() {
+        let (s3, server) = bucket().await;
+        let response = respond(&server, 200, "<ListBucketResult></ListBucketResult>");
+        let (_, head) = tokio::join!(s3.files_after("a", "7"), response);
+        assert!(head.uri.query().unwrap().contains("start-after=p%2Fa%2F7"), "{}", head.uri);
+    }
+
+    #[tokio::test]
+    async fn exhausted_quota_and_rejected_deletions_are_recognized() {
+        const LOCKED: &str = "<DeleteResult><Error><Key>p/a/b</Key><Code>AccessDenied</Code>\
+                              <Message>locked</Message></Error></DeleteResult>";
+        let (s3, server) = bucket().await;
+        let response = respond(&server, 403, "<Error><Code>QuotaExceeded</Code></Error>");
+        let (created, _) = tokio::join!(s3.create("a", "abc".into()), response);
+        assert!(is_full(&created.unwrap_err()));
+        for (status, body) in [(403, ""), (200, LOCKED)] {
+            let response = respond(&server, status, body);
+            let (deleted, _) = tokio::join!(s3.delete("a", vec!["b".into()]), response);
+            assert!(is_protected(&deleted.unwrap_err()), "{status}");
+        }
+    }
+
+    #[tokio::test]
+    async fn failure_without_keys_says_that_profiles_are_not_read() {
+        let s3 = S3 { has_keys: false, ..bucket().await.0 };
+        let error = Error::Generic { store: "S3", source: "no credentials".into() };
+        assert!(s3.failure("read", "a", &error).to_string().contains("AWS_PROFILE"));
     }
 }

@@ -98,6 +98,19 @@ async fn compacted_log_leaves_listed_gap_that_restore_rejects() {
     fixture.assert_ranges_are_recoverable().await;
 }
 
+#[tokio::test]
+async fn gap_arises_only_if_no_endpoint_has_changes() {
+    for (compacted_on_last, gaps) in [(0, 0), (6, 1)] {
+        let mut fixture = Fixture::running().await;
+        fixture.write("before the restart");
+        fixture.service.state().compacted = 6;
+        fixture.service.state().standby_compacted = vec![6, compacted_on_last];
+        fixture.steps(5).await;
+        assert_eq!(fixture.listing().await.gaps.len(), gaps);
+        assert_eq!(fixture.restore(Target::Latest).await.unwrap().len(), 6);
+    }
+}
+
 fn replace_cluster(fixture: &Fixture, history: &str, ancestors: &[&str]) {
     let mut state = fixture.service.state();
     state.history = history.to_owned();

@@ -9,7 +9,7 @@ use telemetry::metrics::Registry;
 use tokio_util::sync::CancellationToken;
 
 use super::model_service::{Entry, ModelService};
-use crate::catalog::{Catalog, Set};
+use crate::catalog::{Catalog, Depth, Set};
 use crate::clock;
 use crate::commands::list::Listing;
 use crate::progress::Progress;
@@ -38,12 +38,19 @@ impl Fixture {
         let mut state = service.state();
         state.service = "replica".to_owned();
         state.history = "a".to_owned();
+        state.endpoint = "http://original".to_owned();
         // Leases expire by the real clock, which this one therefore stays behind.
         state.now_ms = clock::now_ms() - 30 * clock::millis(DAY);
         drop(state);
         let storage = Arc::new(Memory::default());
         let repository = Repository::new(storage.clone());
-        let settings = Settings { base_interval, keep, admission: Admission::Related };
+        let settings = Settings {
+            changes_interval: Duration::from_secs(1),
+            base_interval,
+            min_change_bytes: u64::MAX,
+            keep,
+            admission: Admission::Related,
+        };
         let metrics = Metrics::register(&Registry::default());
         let stop = CancellationToken::new();
         let archiver =
@@ -116,7 +123,7 @@ impl Fixture {
     }
 
     pub(super) async fn catalog(&self) -> Catalog {
-        Catalog::load(&self.repository).await.unwrap()
+        Catalog::load(&self.repository, Depth::Complete).await.unwrap()
     }
 
     pub(super) async fn listing(&self) -> Listing {
@@ -128,7 +135,8 @@ impl Fixture {
     }
 
     pub(super) async fn restore_selected(&self, selection: &Selection) -> Result<Vec<Entry>> {
-        let catalog = self.catalog().await;
+        let mut selection = selection.clone();
+        let catalog = selection.resolve(&self.repository, Depth::Summary).await?;
         self.restore_set(selection.choose(&catalog)?, &selection.until).await
     }
 

@@ -1,9 +1,13 @@
 //! Tests of the whole program, with a model of a service and a storage in memory.
 
 mod archiving;
+mod costs;
 mod damage;
 mod failure_reports;
 mod faults;
 mod fixture;
 mod model_service;
 mod retention;
+mod storage_limits;
+mod takeover;
+mod targets;

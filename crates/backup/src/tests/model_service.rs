@@ -8,7 +8,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
-use crate::run::source::{Body, ServiceError, Source};
+use crate::format::Origin;
+use crate::run::source::{Body, NodeStatus, ServiceError, Source};
 
 /// The number of entries in a reusable part.
 pub(super) const PART_ENTRIES: usize = 4;
@@ -39,6 +40,13 @@ pub(super) struct State {
     pub(super) reported_failure: String,
     /// Requests for a base fail while this is true.
     pub(super) are_bases_rejected: bool,
+    /// The machine of the archiver, and the address at which it reaches this service.
+    pub(super) machine: String,
+    pub(super) endpoint: String,
+    /// The nodes of other clusters that the archiver can reach.
+    pub(super) other_nodes: Vec<NodeStatus>,
+    /// The values of `compacted` on the other endpoints, in the order of failovers.
+    pub(super) standby_compacted: Vec<usize>,
 }
 
 #[derive(Default)]
@@ -86,7 +94,7 @@ impl State {
     }
 
     fn changes(&mut self, request: &ChangesRequest) -> Vec<Frame> {
-        let after: usize = std::str::from_utf8(&request.cursor).unwrap().parse().unwrap();
+        let after: usize = std::str::from_utf8(&request.cursor).unwrap().parse().unwrap_or(0);
         if request.history != self.history || after < self.compacted {
             return vec![self.start(), Frame::NeedsBase("the log was compacted".to_owned())];
         }
@@ -137,9 +145,28 @@ impl Source for ModelService {
         Ok(stream::iter([Ok(body.into()), Ok(second_half.into())]).boxed())
     }
 
-    fn fail_over(&self) {}
+    fn fail_over(&self) {
+        let state = &mut *self.state();
+        state.standby_compacted.push(state.compacted);
+        state.compacted = state.standby_compacted.remove(0);
+    }
 
     fn endpoint_count(&self) -> usize {
-        1
+        1 + self.state().standby_compacted.len()
+    }
+
+    async fn origin(&self, start: &Start) -> Origin {
+        let state = self.state();
+        Origin {
+            machine: state.machine.clone(),
+            endpoints: vec![state.endpoint.clone()],
+            cluster_id: Some(start.history.clone()),
+        }
+    }
+
+    async fn probe(&self, _service: &str, endpoints: &[String]) -> Vec<NodeStatus> {
+        let mut nodes = self.state().other_nodes.clone();
+        nodes.retain(|node| endpoints.contains(&node.endpoint));
+        nodes
     }
 }

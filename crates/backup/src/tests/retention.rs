@@ -11,7 +11,7 @@ use crate::storage::memory::Fault;
 use crate::{clock, lease, restore};
 
 /// Returns 4 sets, one day apart, that share their first part.
-async fn four_sets() -> Fixture {
+pub(super) async fn four_sets() -> Fixture {
     let mut fixture = Fixture::running().await;
     for _ in 0..3 {
         fixture.archive(&["a", "b"]).await;
