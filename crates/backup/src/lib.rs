@@ -33,6 +33,7 @@ mod input;
 mod progress;
 mod service;
 
+mod cursor_patches;
 mod format;
 mod storage;
 

@@ -77,7 +77,8 @@ struct Expiry<'a> {
 impl<'a> Expiry<'a> {
     fn of(catalog: &'a Catalog, keep: Duration, now_ms: u64, mode: Mode) -> Self {
         let mut expiry = Self::default();
-        let Some(newest_intact) = catalog.sets.iter().rfind(|set| set.defect().is_none()) else {
+        let is_intact = |set: &&Set| set.defect().is_none() && !set.end.has_omitted_group();
+        let Some(newest_intact) = catalog.sets.iter().rfind(is_intact) else {
             return expiry;
         };
         // The period ends at the newest point, so an archive whose cluster is gone does not age.
@@ -85,14 +86,15 @@ impl<'a> Expiry<'a> {
         let end_ms = if mode == Mode::Reclaim { now_ms } else { newest_ms };
         let cutoff_ms = end_ms.saturating_sub(clock::millis(keep)).min(newest_ms);
         for set in catalog.sets.iter().filter(|set| set.number() < newest_intact.number()) {
-            let successor = if set.end.time_ms < cutoff_ms {
+            let successor = if set.end.newest_ms() < cutoff_ms {
                 Some(newest_intact)
             } else {
                 catalog.usable_sets().find(|later| {
                     later.number() > set.number()
                         && later.history() == set.history()
                         && later.start().time_ms <= cutoff_ms
-                        && later.end.time_ms >= set.end.time_ms
+                        && later.end.time_ms >= set.end.newest_ms()
+                        && !later.end.has_omitted_group()
                 })
             };
             if let Some(successor) = successor {

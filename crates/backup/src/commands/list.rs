@@ -1,6 +1,7 @@
 //! `quartet backup list`: the recoverable time ranges, the gaps between them, and the sets.
 
 use anyhow::Result;
+use archive::lag::Lag;
 use cli::companion::SharedArgs;
 use cli::output::{Output, Table, note, say};
 use indicatif::HumanBytes;
@@ -40,7 +41,24 @@ pub(crate) struct Listing {
 pub(crate) struct RangeRow {
     cluster: String,
     pub(crate) from: PointRow,
+    /// The newest point of all groups.
     pub(crate) until: PointRow,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lag: Option<LagRow>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct LagRow {
+    /// The newest point of the groups that do not lag.
+    newest: String,
+    #[serde(flatten)]
+    pub(crate) lag: Lag,
+}
+
+impl From<&Lag> for LagRow {
+    fn from(lag: &Lag) -> Self {
+        Self { newest: clock::format_time(lag.newest_ms), lag: lag.clone() }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -110,6 +128,7 @@ impl Listing {
             cluster: range.first_set.history().to_owned(),
             from: range.start.into(),
             until: range.end.into(),
+            lag: range.end.lag.as_ref().map(LagRow::from),
         });
         Self {
             service: catalog.sets.last().map(|set| set.manifest.header.service.clone()),
@@ -122,7 +141,7 @@ impl Listing {
 
     fn print_ranges(&self) {
         let mut table = Table::new(["FROM", "UNTIL", "POSITIONS", "CLUSTER"]);
-        for RangeRow { cluster, from, until } in &self.ranges {
+        for RangeRow { cluster, from, until, .. } in &self.ranges {
             let positions = match (&from.position, &until.position) {
                 (Some(from), Some(until)) => format!("{from}-{until}"),
                 _ => "-".to_owned(),
@@ -164,6 +183,9 @@ pub(crate) async fn run(args: ListArgs, shared: &SharedArgs) -> Result<()> {
         }
         Output::Table if args.sets => listing.print_sets(),
         Output::Table => listing.print_ranges(),
+    }
+    for LagRow { newest, lag } in listing.ranges.iter().filter_map(|range| range.lag.as_ref()) {
+        note!("warning: {lag}; the other groups can be restored until {newest}");
     }
     for defect in &listing.defects {
         note!("warning: {defect}");

@@ -8,6 +8,7 @@ use cli::companion::SharedArgs;
 use cli::output::{Output, say};
 
 use super::ArchiveArgs;
+use super::list::LagRow;
 use crate::catalog::Depth;
 use crate::restore::Restore;
 use crate::restore::selection::Selection;
@@ -48,6 +49,7 @@ pub(crate) async fn run(mut args: RestoreArgs, shared: &SharedArgs) -> Result<()
             "cluster": set.history(),
             "set": set.number(),
             "summary": summary,
+            "lag": args.selection.lag_in(set).map(LagRow::from),
         }));
     }
     say!("{summary}");

@@ -10,7 +10,7 @@ use cli::output::{Output, note, say};
 use telemetry::escape;
 use tokio_util::sync::CancellationToken;
 
-use super::list::{GapRow, Listing};
+use super::list::{GapRow, LagRow, Listing};
 use super::{ArchiveArgs, count};
 use crate::catalog::{Catalog, Depth, Set};
 use crate::format::{Defect, Segment};
@@ -60,6 +60,7 @@ pub(crate) async fn run(mut args: VerifyArgs, shared: &SharedArgs) -> Result<()>
         return Output::Json.json(&serde_json::json!({
             "set": set.number(),
             "summary": summary,
+            "lag": args.selection.lag_in(set).map(LagRow::from),
             "checked_sets": checked_sets,
             "gaps": gaps,
         }));

@@ -5,6 +5,7 @@ pub(crate) mod layout;
 
 use std::collections::BTreeSet;
 
+use archive::lag::Lag;
 use archive::{Checkpoint, Frame};
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +14,12 @@ pub(crate) use container::{Container, Defect};
 /// A place in the history of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Point {
+    /// The time up to which all groups are archived.
     pub(crate) time_ms: u64,
     /// Empty if the service has many logs.
     pub(crate) position: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lag: Option<Lag>,
 }
 
 impl Point {
@@ -25,7 +29,18 @@ impl Point {
         Self {
             time_ms: self.time_ms.max(checkpoint.time_ms),
             position: checkpoint.position.clone(),
+            lag: checkpoint.lag.clone(),
         }
+    }
+
+    /// Returns the time up to which the groups that do not lag are archived.
+    pub(crate) fn newest_ms(&self) -> u64 {
+        self.lag.as_ref().map_or(0, |lag| lag.newest_ms).max(self.time_ms)
+    }
+
+    /// Returns true if the base lacks a group that exists at this point.
+    pub(crate) fn has_omitted_group(&self) -> bool {
+        self.lag.as_ref().is_some_and(Lag::has_omitted_group)
     }
 }
 
@@ -101,6 +116,20 @@ pub(crate) struct BatchHeader {
     /// Only in a head. Absent in the files of 0.3.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) writer: Option<Writer>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) patch: Option<Patch>,
+}
+
+/// Describes a last `Data` frame that stands for the checkpoint and the end of a batch. Its content is
+/// compressed with an earlier cursor as the zstd dictionary.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Patch {
+    /// The batch that has that cursor, or `None` for the manifest.
+    pub(crate) reference: Option<u64>,
+    /// The start of the frame in the body.
+    pub(crate) offset: usize,
+    /// The size of the frames that it stands for.
+    pub(crate) bytes: usize,
 }
 
 impl BatchHeader {
@@ -155,8 +184,8 @@ pub(crate) fn frames(mut body: &[u8]) -> impl Iterator<Item = Result<Frame, Defe
 }
 
 /// Returns the checkpoint in the body of a manifest or a batch.
-pub(crate) fn checkpoint<H>(container: &Container<H>) -> Result<Checkpoint, Defect> {
-    for frame in frames(&container.body()?) {
+pub(crate) fn checkpoint(body: &[u8]) -> Result<Checkpoint, Defect> {
+    for frame in frames(body) {
         if let Frame::Checkpoint(checkpoint) = frame? {
             return Ok(checkpoint);
         }

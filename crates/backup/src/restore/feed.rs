@@ -11,6 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::selection::compare;
 use crate::catalog::Set;
+use crate::cursor_patches::CursorPatches;
 use crate::format::{BatchHeader, ChunkHeader, Container, Defect, Point, Segment, layout};
 use crate::progress::Progress;
 use crate::repository::{BadFile, Repository, check_history};
@@ -79,6 +80,7 @@ impl<W: AsyncWrite + Unpin> Feed<'_, W> {
         let files = (0..).zip(&set.batch_sizes);
         let files = files.map(|(sequence, &bytes)| StoredFile { path: path_of(sequence), bytes });
         let mut prefetch = Prefetch::<BatchHeader, _>::new(self.repository, files);
+        let (mut patches, _) = CursorPatches::open(self.repository, &set.manifest)?;
         let mut previous = set.manifest.checksum;
         for sequence in 0..set.batch_count() {
             let path = path_of(sequence);
@@ -88,15 +90,16 @@ impl<W: AsyncWrite + Unpin> Feed<'_, W> {
                 return Err(BadFile { path, defect: Defect::Misplaced }.into());
             }
             previous = batch.checksum;
-            self.write_body(&batch, path).await?;
+            let frames = patches.frames(&batch, &path).await?;
+            self.write(&frames).await?;
+            self.progress.advance(batch.stored_bytes);
             if completes(&batch.header.point, target) {
                 return Ok(());
             }
         }
-        match &set.head {
-            Some(head) => self.write_body(head, layout::head(set.number())).await,
-            None => Ok(()),
-        }
+        let Some(head) = &set.head else { return Ok(()) };
+        let frames = patches.frames(head, &layout::head(set.number())).await?;
+        self.write(&frames).await
     }
 
     async fn write_body<H>(&mut self, file: &Container<H>, path: String) -> Result<()> {

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use archive::Target;
+use archive::lag::Lag;
 
 use super::target::parse_target;
 use crate::catalog::{Catalog, Set};
@@ -61,6 +62,29 @@ pub(crate) fn describe_point(point: &Point) -> String {
     }
 }
 
+/// Describes the newest point of a set for a message.
+pub(super) fn describe_end(set: &Set) -> String {
+    describe_point(&Point { time_ms: set.end.newest_ms(), ..set.end.clone() })
+}
+
+/// Says where the archive has data of the groups that the base of `set` lacks.
+pub(crate) fn describe_omitted(catalog: &Catalog, set: &Set) -> Option<String> {
+    if !set.start().has_omitted_group() {
+        return None;
+    }
+    let earlier = catalog.usable_sets().rfind(|other| {
+        other.number() < set.number()
+            && other.history() == set.history()
+            && !other.end.has_omitted_group()
+    })?;
+    let number = earlier.number();
+    Some(format!(
+        "set {} lacks some groups, but set {number} has their data until {}; `restore-into --set {number}` recovers it",
+        set.number(),
+        describe_point(&earlier.end)
+    ))
+}
+
 impl Selection {
     pub(crate) const fn of(until: Target) -> Self {
         Self { until, cluster: None, set: None }
@@ -112,17 +136,22 @@ impl Selection {
         // While a new set catches up, the set before it reaches further.
         let alternatives =
             sets.iter().filter(|set| set.history() == newest.history() && set.defect().is_none());
-        Ok(alternatives.max_by_key(|set| set.end.time_ms).copied().unwrap_or(newest))
+        Ok(alternatives
+            .max_by_key(|set| (set.end.time_ms, set.end.newest_ms()))
+            .copied()
+            .unwrap_or(newest))
     }
 
     fn choose_covering<'a>(&self, catalog: &Catalog, sets: &[&'a Set]) -> Result<&'a Set> {
-        let mut covering = sets.iter().copied().filter(|set| {
+        let covering = sets.iter().copied().filter(|set| {
             set.base_defect.is_none()
                 && self.is_at_or_after(set.start())
-                && compare(&set.end, &self.until).is_some_and(|order| order.is_ge())
+                && (self.is_complete_in(set) || self.lag_in(set).is_some())
         });
-        let Some(newest) = covering.next_back() else { return Err(self.explain(catalog, sets)) };
-        if let Some(other) = covering.rfind(|set| set.history() != newest.history()) {
+        let mut covering: Vec<&Set> = covering.collect();
+        covering.sort_by_key(|set| self.is_complete_in(set));
+        let Some(newest) = covering.pop() else { return Err(self.explain(catalog, sets)) };
+        if let Some(other) = covering.iter().rfind(|set| set.history() != newest.history()) {
             bail!(
                 "both the cluster {:?} and the cluster {:?} have this point; choose one with --cluster",
                 other.history(),
@@ -130,6 +159,20 @@ impl Selection {
             );
         }
         Ok(newest)
+    }
+
+    /// Returns true if all groups of `set` reach the target.
+    fn is_complete_in(&self, set: &Set) -> bool {
+        compare(&set.end, &self.until).is_some_and(|order| order.is_ge())
+    }
+
+    /// Returns the lag at the end of `set`, if only the other groups reach the target.
+    pub(crate) fn lag_in<'a>(&self, set: &'a Set) -> Option<&'a Lag> {
+        set.end.lag.as_ref().filter(|lag| match self.until {
+            Target::Latest => true,
+            Target::Time(time_ms) => time_ms > set.end.time_ms && time_ms <= lag.newest_ms,
+            _ => false,
+        })
     }
 
     fn is_at_or_after(&self, point: &Point) -> bool {
@@ -152,7 +195,7 @@ impl Selection {
         let Some(before) = before else {
             return anyhow!("the archive starts later, at {}", describe_point(sets[0].start()));
         };
-        let end = describe_point(&sets[before].end);
+        let end = describe_end(sets[before]);
         match sets.get(before + 1) {
             None => anyhow!("the archive ends earlier, at {end}"),
             Some(after) => anyhow!(
@@ -179,7 +222,7 @@ mod tests {
 
     #[test]
     fn positions_compare_as_numbers() {
-        let point = Point { time_ms: 0, position: "2:9".into() };
+        let point = Point { time_ms: 0, position: "2:9".into(), lag: None };
         let order = |position: &str| compare(&point, &Target::Position(position.into()));
         assert!(order("2:10").unwrap().is_lt());
         assert!(order("1:99").unwrap().is_gt());

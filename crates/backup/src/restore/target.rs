@@ -10,7 +10,7 @@ use archive::Target;
 use cli::output::note;
 use tokio::time::{Instant, sleep};
 
-use super::selection::{Selection, compare, describe_point, parse_position};
+use super::selection::{Selection, compare, describe_end, describe_omitted, parse_position};
 use crate::catalog::{Catalog, Depth, Set};
 use crate::repository::Repository;
 use crate::{clock, input};
@@ -82,13 +82,16 @@ impl Selection {
         }
         if is_now && self.choose(&catalog).is_err() {
             self.until = Target::Latest;
-            let end = describe_point(&self.choose(&catalog)?.end);
+            let end = describe_end(self.choose(&catalog)?);
             note!("warning: the archive does not reach the present; it ends at {end}");
         }
         // The complete listing can reveal a missing batch, after which another set may be better.
         loop {
             let set = self.choose(&catalog)?;
             if !set.is_summary() {
+                if let Some(advice) = describe_omitted(&catalog, set) {
+                    note!("warning: {advice}");
+                }
                 return Ok(catalog);
             }
             let number = set.number();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use archive::lag::Omissions;
 use futures_util::FutureExt as _;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::base::BaseJob;
 use super::chain::{Chain, Polled};
+use super::lag_watch::LagWatch;
 use super::lineage::Admission;
 use super::maintenance::{Maintenance, Outcome, report_retention};
 use super::metrics::Metrics;
@@ -84,6 +86,7 @@ pub(crate) struct Archiver {
     /// The newest set, unless it cannot be continued.
     current: Option<Chain>,
     previous: Option<Chain>,
+    lag_watch: LagWatch,
     /// The reason why there is no current set.
     end_reason: String,
     base: JoinSet<Result<()>>,
@@ -127,6 +130,7 @@ impl Archiver {
             refreshed_ms: None,
             current: None,
             previous: None,
+            lag_watch: LagWatch::default(),
             end_reason: String::new(),
             base: JoinSet::new(),
             base_attempts: 0,
@@ -268,7 +272,7 @@ impl Archiver {
         let interval_ms = clock::millis(self.settings.changes_interval);
         let chain =
             Chain::resume(&self.repository, &self.metrics, set, interval_ms, now_ms).await?;
-        self.metrics.observe_point(chain.end_ms);
+        self.metrics.observe_point(chain.end.time_ms);
         Ok(chain)
     }
 
@@ -277,7 +281,9 @@ impl Archiver {
         let failure = self.describe_failure();
         let Some(current) = &mut self.current else { return Ok(false) };
         let polled = current.poll(&*self.source, failure.clone(), now_ms).await?;
-        self.metrics.observe_point(current.end_ms);
+        self.metrics.observe_point(current.end.time_ms);
+        self.metrics.observe_lag(current.end.lag.clone());
+        self.lag_watch.observe(current.end.lag.as_ref(), &*self.source, now_ms);
         let base_ms = current.manifest.point.time_ms;
         let is_behind = match polled {
             Polled::CaughtUp => false,
@@ -305,12 +311,12 @@ impl Archiver {
         };
         self.handle_success();
 
-        let is_needed = |previous: &Chain| is_behind || previous.end_ms < base_ms;
+        let is_needed = |previous: &Chain| is_behind || previous.end.newest_ms() < base_ms;
         self.previous = self.previous.take().filter(is_needed);
         let Some(previous) = &mut self.previous else { return Ok(is_behind) };
         previous.expire_head();
         let polled = previous.poll(&*self.source, failure, now_ms).await?;
-        self.metrics.observe_point(previous.end_ms);
+        self.metrics.observe_point(previous.end.time_ms);
         match polled {
             Polled::Behind => return Ok(true),
             Polled::CaughtUp => (),
@@ -331,6 +337,9 @@ impl Archiver {
         }
         if self.is_storage_full {
             steps.push("write to the full storage");
+        }
+        if self.lag_watch.is_reported {
+            steps.push("archive some groups, which `quartet backup list` names");
         }
         if steps.is_empty() { String::new() } else { format!("cannot {}", steps.join(" or ")) }
     }
@@ -365,6 +374,11 @@ impl Archiver {
         let (reason, max_delay_ms) = match &self.current {
             None => (self.end_reason.as_str(), MAX_URGENT_BASE_DELAY_MS),
             Some(_) if self.previous.is_some() => return,
+            Some(current) if current.end.lag.as_ref().is_some_and(|lag| lag.needs_base) => {
+                ("the last base lacked an unavailable group", MAX_SCHEDULED_BASE_DELAY_MS)
+            }
+            // A new base would lack the data that this set has of the lagging groups.
+            Some(current) if current.end.lag.is_some() => return,
             Some(current)
                 if now_ms.abs_diff(current.manifest.created_ms) >= interval_ms
                     || current.batch_count() >= MAX_BATCHES =>
@@ -394,12 +408,21 @@ impl Archiver {
             guard: self.guard.clone(),
             interval_ms: clock::millis(self.settings.changes_interval),
             reason: reason.to_owned(),
+            omissions: self.omissions(),
             newest_set: self.newest_set,
             now_ms,
             stop: self.stop.clone(),
         };
         self.base_attempts = self.base_attempts.saturating_add(1);
         self.base.spawn(job.run().boxed());
+    }
+
+    fn omissions(&self) -> Omissions {
+        match &self.current {
+            Some(current) if current.end.has_omitted_group() => Omissions::AsAt(current.cursor()),
+            None if self.base_failures > 0 => Omissions::Any,
+            Some(_) | None => Omissions::None,
+        }
     }
 
     fn has_outgrown_base(&self, chain: &Chain, now_ms: u64) -> bool {

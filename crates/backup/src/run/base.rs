@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use archive::lag::Omissions;
 use archive::{BaseRequest, Checkpoint, Frame, Start};
 use tokio_util::sync::CancellationToken;
 
-use super::chunk_writer::ChunkWriter;
+use super::chunk_writer::{ChunkWriter, is_worth_reusing};
 use super::lineage::{Admission, Relation};
 use super::metrics::Metrics;
 use super::source::{Received, Response, ServiceError, Source, out_of_order};
@@ -31,6 +32,7 @@ pub(super) struct BaseJob {
     /// The value of `--changes-every`.
     pub(super) interval_ms: u64,
     pub(super) reason: String,
+    pub(super) omissions: Omissions,
     /// The newest set that the archiver knew when it decided on this base.
     pub(super) newest_set: Option<u64>,
     pub(super) now_ms: u64,
@@ -52,7 +54,9 @@ impl BaseJob {
         let newest = manifests.readable.last().map(|manifest| &manifest.header);
         let mut stored_parts = self.stored_parts(newest).await?;
         let history = newest.map(|newest| newest.history.clone()).unwrap_or_default();
-        let request = BaseRequest::new(history, stored_parts.keys().cloned().collect());
+        let mut request = BaseRequest::new(history, stored_parts.keys().cloned().collect());
+        request.accepts_lag = true;
+        request.omissions = self.omissions.clone();
         let body = self.source.post(archive::BASE_ROUTE, archive::encode(&request)).await?;
         let mut response = Response::new(body);
         let (start, encoded_start) = response.start().await?;
@@ -105,8 +109,11 @@ impl BaseJob {
         let mut parts = StoredParts::new();
         let Some(manifest) = newest else { return Ok(parts) };
         let chunks = self.repository.stored_chunks(manifest.uploads()).await?;
-        for segment in manifest.segments.iter().filter(|segment| chunks.check(segment).is_ok()) {
-            if let Some(name) = &segment.reusable_part {
+        for (position, segment) in manifest.segments.iter().enumerate() {
+            if let Some(name) = &segment.reusable_part
+                && is_worth_reusing(position, segment)
+                && chunks.check(segment).is_ok()
+            {
                 parts.insert(name.clone(), segment.clone());
             }
         }
@@ -134,7 +141,11 @@ impl BaseJob {
         let writer =
             Some(Writer { origin, interval_ms: self.interval_ms, written_ms: self.now_ms });
         let Start { service, history, ancestors, .. } = start;
-        let point = Point { time_ms: checkpoint.time_ms, position: checkpoint.position.clone() };
+        let point = Point {
+            time_ms: checkpoint.time_ms,
+            position: checkpoint.position.clone(),
+            lag: checkpoint.lag.clone(),
+        };
         let created_ms = self.now_ms;
         Manifest { set, service, history, ancestors, point, created_ms, reason, segments, writer }
     }

@@ -6,14 +6,14 @@
 
 use anyhow::Result;
 use archive::{ChangesRequest, Checkpoint, Frame, Start};
+use bytes::Bytes;
 
 use super::metrics::Metrics;
 use super::source::{Received, Response, ServiceError, Source, out_of_order};
 use crate::catalog::Set;
+use crate::cursor_patches::CursorPatches;
 use crate::format::container::{self, MAX_BODY_BYTES};
-use crate::format::{
-    self, BatchHeader, Container, Defect, Manifest, Point, Totals, Writer, layout,
-};
+use crate::format::{BatchHeader, Defect, Manifest, Point, Totals, Writer, layout};
 use crate::repository::{BadFile, Repository, separate_bad_file};
 use crate::storage::Creation;
 
@@ -48,8 +48,11 @@ pub(super) struct Chain {
     /// The value of `--changes-every`.
     interval_ms: u64,
     tail: Tail,
-    /// The time of the newest recoverable point, which includes the head.
-    pub(super) end_ms: u64,
+    patches: CursorPatches,
+    /// The latest response without changes after the tail.
+    idle: Option<Batch>,
+    /// The newest recoverable point, which includes the head.
+    pub(super) end: Point,
     batch_written_ms: u64,
     head_written_ms: Option<u64>,
     empty_responses: u32,
@@ -79,9 +82,25 @@ impl Tail {
 /// A complete response with changes.
 struct Batch {
     frames: Vec<u8>,
+    /// The start of the checkpoint in `frames`.
+    checkpoint_offset: usize,
     checkpoint: Checkpoint,
     has_changes: bool,
     has_operations: bool,
+}
+
+impl Batch {
+    fn without_changes(start: Start, checkpoint: Checkpoint) -> Self {
+        let frames = [Frame::Start(start), Frame::Checkpoint(checkpoint.clone()), Frame::End];
+        let encoded = frames.map(|frame| archive::encode(&frame));
+        Self {
+            frames: encoded.concat(),
+            checkpoint_offset: encoded[0].len(),
+            checkpoint,
+            has_changes: false,
+            has_operations: false,
+        }
+    }
 }
 
 impl Chain {
@@ -97,9 +116,10 @@ impl Chain {
             return Err(bad_file.clone().into());
         }
         let mut totals = Totals { stored_bytes: set.change_bytes(), body_bytes: 0 };
+        let (mut patches, base_checkpoint) = CursorPatches::open(repository, &set.manifest)?;
         let tail = if let Some(sequence) = set.batch_count().checked_sub(1) {
             let batch = repository.batch(&set.manifest.header, sequence).await?;
-            let checkpoint = checkpoint_of(&batch, layout::batch(set.number(), sequence))?;
+            let checkpoint = patches.checkpoint(&batch).await?;
             let earlier_bytes =
                 batch.header.totals.map_or(totals.stored_bytes, |earlier| earlier.body_bytes);
             totals.body_bytes = earlier_bytes + batch.body_bytes as u64;
@@ -110,7 +130,7 @@ impl Chain {
                 checksum: set.manifest.checksum,
                 last_operations: None,
                 point: set.start().clone(),
-                checkpoint: checkpoint_of(&set.manifest, layout::manifest(set.number()))?,
+                checkpoint: base_checkpoint,
             }
         };
         Ok(Self {
@@ -122,7 +142,9 @@ impl Chain {
             // The list of chunks is large, and of no use here.
             manifest: Manifest { segments: Vec::new(), ..set.manifest.header },
             tail,
-            end_ms: set.end.time_ms,
+            patches,
+            idle: None,
+            end: set.end,
             batch_written_ms: now_ms,
             head_written_ms: None,
             empty_responses: 0,
@@ -131,6 +153,10 @@ impl Chain {
 
     pub(super) const fn batch_count(&self) -> u64 {
         self.tail.next_sequence
+    }
+
+    pub(super) fn cursor(&self) -> Bytes {
+        self.tail.checkpoint.cursor.clone()
     }
 
     /// Makes the next poll write the head.
@@ -147,10 +173,11 @@ impl Chain {
         failure: String,
         now_ms: u64,
     ) -> Result<Polled> {
-        let cursor = self.tail.checkpoint.cursor.clone();
-        let archived_ms = self.metrics.newest_point_ms().unwrap_or_default().max(self.end_ms);
+        let cursor = self.cursor();
+        let archived_ms = self.metrics.newest_point_ms().unwrap_or_default().max(self.end.time_ms);
         let request = ChangesRequest::new(self.manifest.history.clone(), cursor, archived_ms);
-        let request = request.with_failure(failure);
+        let mut request = request.with_failure(failure);
+        request.accepts_lag = true;
         let body = source.post(archive::CHANGES_ROUTE, archive::encode(&request)).await?;
         let mut response = Response::new(body);
         let (start, encoded_start) = response.start().await?;
@@ -173,14 +200,20 @@ impl Chain {
         batch: Batch,
         now_ms: u64,
     ) -> Result<Polled> {
+        // A group that starts to lag keeps its time in the request's cursor, which must be the latest.
+        if let Some(idle) = self.idle.take_if(|idle| lagging_count(idle) < lagging_count(&batch)) {
+            self.append(idle).await?;
+            return Ok(Polled::Behind);
+        }
         let is_cursor_due = batch.checkpoint.cursor != self.tail.checkpoint.cursor
             && now_ms.abs_diff(self.batch_written_ms) >= CURSOR_INTERVAL_MS;
         if !batch.has_changes && !is_cursor_due {
             self.empty_responses = self.empty_responses.saturating_add(1);
             if self.empty_responses <= EAGER_HEADS || self.is_head_due(now_ms) {
                 let writer = self.writer(source, &start, now_ms).await;
-                self.write_head(&batch.checkpoint, &batch.frames, writer).await?;
+                self.write_head(&batch, writer).await?;
             }
+            self.idle = Some(batch);
             return Ok(Polled::CaughtUp);
         }
 
@@ -193,17 +226,20 @@ impl Chain {
         // The head reveals the loss of the newest batches, which nothing else refers to.
         if self.is_head_due(now_ms) {
             let writer = self.writer(source, &start, now_ms).await;
-            let checkpoint = self.tail.checkpoint.clone();
-            let frames = [Frame::Start(start), Frame::Checkpoint(checkpoint.clone()), Frame::End];
-            let frames: Vec<u8> = frames.iter().flat_map(archive::encode).collect();
-            self.write_head(&checkpoint, &frames, writer).await?;
+            let head = Batch::without_changes(start, self.tail.checkpoint.clone());
+            self.write_head(&head, writer).await?;
         }
         Ok(if is_full { Polled::Behind } else { Polled::CaughtUp })
     }
 
     async fn append(&mut self, batch: Batch) -> Result<Creation> {
-        let Batch { frames, checkpoint, has_operations, .. } = batch;
-        let header = BatchHeader { has_operations, ..self.next_header(&checkpoint) };
+        let Batch { mut frames, checkpoint_offset, checkpoint, has_operations, .. } = batch;
+        let patch = if self.patches.is_worn() {
+            None
+        } else {
+            self.patches.shorten(&mut frames, checkpoint_offset)
+        };
+        let header = BatchHeader { has_operations, patch, ..self.next_header(&checkpoint) };
         let body_bytes = frames.len() as u64;
         let file_header = header.clone();
         let file = runtime::spawn_blocking("encode_changes", move || {
@@ -215,6 +251,7 @@ impl Chain {
         let creation = self.repository.storage().create(&path, file.content).await?;
         if creation == Creation::Created {
             self.metrics.change_bytes.add(bytes);
+            self.patches.observe(&header, &checkpoint);
             let size = Totals { stored_bytes: bytes, body_bytes };
             self.advance(Tail::of(&header, file.checksum, checkpoint), size);
         }
@@ -230,21 +267,19 @@ impl Chain {
         Writer { origin, interval_ms: self.interval_ms, written_ms: now_ms }
     }
 
-    async fn write_head(
-        &mut self,
-        checkpoint: &Checkpoint,
-        frames: &[u8],
-        writer: Writer,
-    ) -> Result<()> {
+    async fn write_head(&mut self, batch: &Batch, writer: Writer) -> Result<()> {
         let now_ms = writer.written_ms;
-        let header = BatchHeader { writer: Some(writer), ..self.next_header(checkpoint) };
+        let mut frames = batch.frames.clone();
+        let patch = self.patches.shorten(&mut frames, batch.checkpoint_offset);
+        let header =
+            BatchHeader { writer: Some(writer), patch, ..self.next_header(&batch.checkpoint) };
         // After a failover to a node with a slower clock, the stored head is the better one.
-        if header.point.time_ms < self.end_ms {
+        if header.point.newest_ms() < self.end.newest_ms() {
             return Ok(());
         }
-        let content = container::encode(&header, frames).content;
+        let content = container::encode(&header, &frames).content;
         self.repository.storage().replace(&layout::head(self.manifest.set), content).await?;
-        self.end_ms = header.point.time_ms;
+        self.end = header.point;
         self.head_written_ms = Some(now_ms);
         Ok(())
     }
@@ -259,13 +294,15 @@ impl Chain {
             has_operations: false,
             totals: Some(self.totals),
             writer: None,
+            patch: None,
         }
     }
 
     fn advance(&mut self, tail: Tail, size: Totals) {
         self.totals.stored_bytes += size.stored_bytes;
         self.totals.body_bytes += size.body_bytes;
-        self.end_ms = tail.point.time_ms;
+        self.end = tail.point.clone();
+        self.idle = None;
         self.tail = tail;
     }
 
@@ -288,13 +325,14 @@ impl Chain {
             return Err(BadFile { path, defect: Defect::Misplaced }.into());
         }
         let size = Totals { stored_bytes: batch.stored_bytes, body_bytes: batch.body_bytes as u64 };
-        self.advance(Tail::of(&batch.header, batch.checksum, checkpoint_of(&batch, path)?), size);
+        let checkpoint = self.patches.checkpoint(&batch).await?;
+        self.advance(Tail::of(&batch.header, batch.checksum, checkpoint), size);
         Ok(())
     }
 }
 
-fn checkpoint_of<H>(file: &Container<H>, path: String) -> Result<Checkpoint, BadFile> {
-    format::checkpoint(file).map_err(|defect| BadFile { path, defect })
+fn lagging_count(batch: &Batch) -> u64 {
+    batch.checkpoint.lag.as_ref().map_or(0, |lag| lag.count)
 }
 
 /// Reads the frames after `Start`. The inner error is the reason why the service needs a new base.
@@ -304,7 +342,7 @@ async fn read_batch(
 ) -> Result<Result<Batch, String>, ServiceError> {
     let mut has_changes = false;
     let mut has_operations = false;
-    let checkpoint = loop {
+    let (checkpoint, checkpoint_offset) = loop {
         let Received { frame, encoded } = response.next().await?;
         frames.extend_from_slice(&encoded);
         // The margin leaves room for the last frame.
@@ -314,11 +352,17 @@ async fn read_batch(
         match frame {
             Frame::Data(_) => has_changes = true,
             Frame::Operation(_) => has_operations = true,
-            Frame::Checkpoint(checkpoint) => break checkpoint,
+            Frame::Checkpoint(checkpoint) => break (checkpoint, frames.len() - encoded.len()),
             Frame::NeedsBase(reason) => return Ok(Err(reason)),
             _ => return Err(out_of_order()),
         }
     };
     frames.extend_from_slice(&response.end().await?);
-    Ok(Ok(Batch { frames, checkpoint, has_changes: has_changes || has_operations, has_operations }))
+    Ok(Ok(Batch {
+        frames,
+        checkpoint_offset,
+        checkpoint,
+        has_changes: has_changes || has_operations,
+        has_operations,
+    }))
 }

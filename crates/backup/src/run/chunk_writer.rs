@@ -14,6 +14,18 @@ pub(crate) const CHUNK_BYTES: usize = 4 << 20;
 /// The limits of the chunks that are being written. Beyond them, the download waits.
 const MAX_PENDING_BYTES: usize = 4 * CHUNK_BYTES;
 const MAX_PENDING_CHUNKS: usize = 8;
+/// After this many segments, a small part shares its chunk with others, and is not reused.
+const MANY_SEGMENTS: usize = 64;
+/// The size below which a part is small.
+const SMALL_PART_BYTES: usize = 64 << 10;
+/// The same after compression.
+const SMALL_STORED_BYTES: u64 = 4 << 10;
+
+/// Returns false if the segment at `position` of a manifest is cheaper to send again than to keep apart.
+pub(super) fn is_worth_reusing(position: usize, segment: &Segment) -> bool {
+    let stored_bytes: u64 = segment.chunks.iter().map(|chunk| chunk.bytes).sum();
+    position < MANY_SEGMENTS || stored_bytes >= SMALL_STORED_BYTES
+}
 
 pub(super) struct ChunkWriter {
     repository: Repository,
@@ -23,8 +35,15 @@ pub(super) struct ChunkWriter {
     segments: Vec<Segment>,
     /// The frames at the end of the last segment that are in no chunk yet.
     buffer: Vec<u8>,
+    small_part: Option<SmallPart>,
     next_number: u64,
     pending: VecDeque<PendingChunk>,
+}
+
+/// A reusable part that has no segment yet.
+struct SmallPart {
+    name: String,
+    frames: Vec<u8>,
 }
 
 struct PendingChunk {
@@ -47,6 +66,7 @@ impl ChunkWriter {
             stored_bytes,
             segments: Vec::new(),
             buffer: Vec::new(),
+            small_part: None,
             next_number: 0,
             pending: VecDeque::new(),
         }
@@ -54,17 +74,19 @@ impl ChunkWriter {
 
     /// Starts a reusable part, or with `None` frames that no later base reuses.
     pub(super) async fn start_part(&mut self, reusable_part: Option<String>) -> Result<()> {
-        let is_in_plain_segment =
-            self.segments.last().is_some_and(|segment| segment.reusable_part.is_none());
-        if reusable_part.is_none() && is_in_plain_segment {
-            return Ok(());
+        self.pack_small_part().await?;
+        match reusable_part {
+            Some(name) if self.segments.len() >= MANY_SEGMENTS => {
+                self.small_part = Some(SmallPart { name, frames: Vec::new() });
+                Ok(())
+            }
+            other => self.start_segment(other).await,
         }
-        self.add_segment(Segment { reusable_part, upload: self.upload.clone(), chunks: Vec::new() })
-            .await
     }
 
     /// Ends the current segment, and continues after `segment`.
     pub(super) async fn add_segment(&mut self, segment: Segment) -> Result<()> {
+        self.pack_small_part().await?;
         self.flush().await?;
         self.segments.push(segment);
         Ok(())
@@ -72,7 +94,35 @@ impl ChunkWriter {
 
     /// Appends an encoded frame to the part that was started last.
     pub(super) async fn write(&mut self, frame: &[u8]) -> Result<()> {
-        self.buffer.extend_from_slice(frame);
+        let Some(mut part) = self.small_part.take() else { return self.append(frame).await };
+        part.frames.extend_from_slice(frame);
+        if part.frames.len() < SMALL_PART_BYTES {
+            self.small_part = Some(part);
+            return Ok(());
+        }
+        self.start_segment(Some(part.name)).await?;
+        self.append(&part.frames).await
+    }
+
+    async fn pack_small_part(&mut self) -> Result<()> {
+        let Some(part) = self.small_part.take() else { return Ok(()) };
+        self.start_segment(None).await?;
+        self.append(&part.frames).await
+    }
+
+    async fn start_segment(&mut self, reusable_part: Option<String>) -> Result<()> {
+        let is_in_plain_segment =
+            self.segments.last().is_some_and(|segment| segment.reusable_part.is_none());
+        if reusable_part.is_some() || !is_in_plain_segment {
+            self.flush().await?;
+            let upload = self.upload.clone();
+            self.segments.push(Segment { reusable_part, upload, chunks: Vec::new() });
+        }
+        Ok(())
+    }
+
+    async fn append(&mut self, frames: &[u8]) -> Result<()> {
+        self.buffer.extend_from_slice(frames);
         if self.buffer.len() >= CHUNK_BYTES {
             self.flush().await?;
         }
@@ -81,6 +131,7 @@ impl ChunkWriter {
 
     /// Waits until all chunks are durable.
     pub(super) async fn finish(mut self) -> Result<Vec<Segment>> {
+        self.pack_small_part().await?;
         self.flush().await?;
         while !self.pending.is_empty() {
             self.await_oldest().await?;

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use telemetry::metrics::{Counter, Registry};
+use archive::lag::Lag;
+use mutex::Mutex;
+use telemetry::metrics::{Counter, Overflow, Registry};
 
 use crate::clock;
 
@@ -18,6 +20,7 @@ pub(crate) struct Metrics {
     pub(crate) retention_failures: Counter,
     /// 0 while the archive has no recoverable point.
     newest_point_ms: Arc<AtomicU64>,
+    lag: Arc<Mutex<Option<Lag>>>,
 }
 
 impl Metrics {
@@ -44,6 +47,7 @@ impl Metrics {
             storage_failures: failures.with(&["storage"]),
             retention_failures: failures.with(&["retention"]),
             newest_point_ms: Arc::default(),
+            lag: Arc::default(),
         };
         let age = registry.gauge(
             "archiver_newest_point_age_seconds",
@@ -55,7 +59,40 @@ impl Metrics {
             let point_ms = observed.newest_point_ms().unwrap_or(started_ms);
             age.set(clock::now_ms().saturating_sub(point_ms) as f64 / 1000.0);
         });
+        metrics.register_lag(registry);
         metrics
+    }
+
+    fn register_lag(&self, registry: &Registry) {
+        let count = registry.gauge(
+            "archiver_lagging_groups",
+            "Groups whose recovery point is older than that of the others",
+        );
+        let points = registry.gauges(
+            "archiver_lagging_group_point_timestamp_seconds",
+            "Unix time up to which a lagging group is archived, or 0; only for the 20 that lag most",
+            &["group"],
+        );
+        let observed = self.clone();
+        registry.before_encoding(move || {
+            let lag = observed.lag();
+            count.set_count(lag.as_ref().map_or(0, |lag| lag.count));
+            let groups = lag.map(|lag| lag.groups).unwrap_or_default();
+            points.set_all(
+                groups.iter().map(|group| {
+                    ([group.name.as_str()], group.time_ms.unwrap_or_default() as f64 / 1000.0)
+                }),
+                Overflow::Max,
+            );
+        });
+    }
+
+    pub(crate) fn lag(&self) -> Option<Lag> {
+        self.lag.lock().clone()
+    }
+
+    pub(crate) fn observe_lag(&self, lag: Option<Lag>) {
+        *self.lag.lock() = lag;
     }
 
     /// Returns the time of the newest recoverable point.

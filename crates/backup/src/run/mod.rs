@@ -5,6 +5,7 @@ mod base;
 mod chain;
 pub(crate) mod chunk_writer;
 pub(crate) mod endpoints;
+mod lag_watch;
 pub(crate) mod lineage;
 mod maintenance;
 pub(crate) mod metrics;

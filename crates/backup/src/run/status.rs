@@ -43,7 +43,7 @@ pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
 }
 
 async fn serve_connection(stream: TcpStream, metrics: Metrics) {
-    let service = service_fn(|request| respond(request, metrics.newest_point_ms()));
+    let service = service_fn(|request| respond(request, metrics.clone()));
     let connection =
         http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
     if !matches!(timeout(CONNECTION_TIMEOUT, connection).await, Ok(Ok(()))) {
@@ -53,15 +53,18 @@ async fn serve_connection(stream: TcpStream, metrics: Metrics) {
 
 async fn respond(
     request: Request<Incoming>,
-    newest_point_ms: Option<u64>,
+    metrics: Metrics,
 ) -> Result<Response<String>, Infallible> {
     let (head, _body) = request.into_parts();
     let (status, text) = match head.uri.path() {
         "/metrics" => return Ok(client::app::scrape_metrics(head.headers).await),
         "/livez" | "/healthz" => (StatusCode::OK, "ok".to_owned()),
-        "/readyz" => match check_readiness(newest_point_ms, clock::now_ms()) {
+        "/readyz" => match check_readiness(metrics.newest_point_ms(), clock::now_ms()) {
             Ok(()) => (StatusCode::OK, "ok".to_owned()),
-            Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+            Err(reason) => {
+                let groups = metrics.lag().map(|lag| format!(": {lag}")).unwrap_or_default();
+                (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}{groups}"))
+            }
         },
         _ => (StatusCode::NOT_FOUND, "no such path; use /metrics, /livez or /readyz".to_owned()),
     };

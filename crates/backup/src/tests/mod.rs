@@ -6,6 +6,7 @@ mod damage;
 mod failure_reports;
 mod faults;
 mod fixture;
+mod groups;
 mod model_service;
 mod retention;
 mod storage_limits;

@@ -2,6 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard};
 
+use archive::lag::{Lag, LaggingGroup, Omissions};
 use archive::{BaseRequest, ChangesRequest, Checkpoint, Frame, Operation, Start};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -40,6 +41,12 @@ pub(super) struct State {
     pub(super) reported_failure: String,
     /// Requests for a base fail while this is true.
     pub(super) are_bases_rejected: bool,
+    /// The time since which a group without entries is unavailable.
+    pub(super) unavailable_since_ms: Option<u64>,
+    /// The time of the newest base, if it lacks that group.
+    pub(super) omitted_since_ms: Option<u64>,
+    /// Stands for the positions of idle groups in the cursor.
+    pub(super) idle_positions: String,
     /// The machine of the archiver, and the address at which it reaches this service.
     pub(super) machine: String,
     pub(super) endpoint: String,
@@ -72,11 +79,24 @@ impl State {
 
     fn end(&self) -> [Frame; 2] {
         let position = self.entries.len().to_string();
-        let cursor = position.clone().into();
-        [Frame::Checkpoint(Checkpoint::new(self.now_ms, position, cursor)), Frame::End]
+        let cursor = format!("{position}{}", self.idle_positions).into();
+        let mut checkpoint = Checkpoint::new(self.now_ms, position, cursor);
+        if let Some(time_ms) = self.omitted_since_ms.or(self.unavailable_since_ms) {
+            let own_ms = self.omitted_since_ms.is_none().then_some(time_ms);
+            let group = LaggingGroup::new("group `down`".to_owned(), own_ms);
+            let mut lag = Lag::new(self.now_ms, vec![group]).unwrap();
+            lag.needs_base = self.unavailable_since_ms.is_none();
+            checkpoint.time_ms = time_ms;
+            checkpoint.lag = Some(lag);
+        }
+        [Frame::Checkpoint(checkpoint), Frame::End]
     }
 
     fn base(&mut self, request: &BaseRequest) -> Vec<Frame> {
+        if self.unavailable_since_ms.is_some() && request.omissions == Omissions::None {
+            return Vec::new();
+        }
+        self.omitted_since_ms = self.unavailable_since_ms.and(Some(self.now_ms));
         let mut frames = vec![self.start()];
         frames.push(Frame::Part { name: "settings".to_owned(), is_reusable: false });
         for (number, entries) in self.entries.chunks(PART_ENTRIES).enumerate() {
@@ -94,7 +114,11 @@ impl State {
     }
 
     fn changes(&mut self, request: &ChangesRequest) -> Vec<Frame> {
-        let after: usize = std::str::from_utf8(&request.cursor).unwrap().parse().unwrap_or(0);
+        let after: usize = std::str::from_utf8(&request.cursor)
+            .unwrap()
+            .trim_end_matches(&self.idle_positions)
+            .parse()
+            .unwrap_or(0);
         if request.history != self.history || after < self.compacted {
             return vec![self.start(), Frame::NeedsBase("the log was compacted".to_owned())];
         }
