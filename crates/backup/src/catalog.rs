@@ -136,7 +136,7 @@ impl Set {
 
     /// Returns the latest time at which an archiver is known to have extended the set.
     pub(crate) fn extended_ms(&self) -> u64 {
-        self.writer.as_ref().map_or(0, |writer| writer.written_ms).max(self.end.time_ms)
+        self.writer.as_ref().map_or(0, |writer| writer.written_ms).max(self.end.newest_ms())
     }
 
     /// Returns the interval at which the set's archiver stores changes, or 0 if that is unknown.

@@ -185,7 +185,7 @@ impl Chain {
             return Ok(Polled::OtherCluster(start));
         }
         match read_batch(response, encoded_start.into()).await? {
-            Ok(batch) => self.store(source, start, batch, now_ms).await,
+            Ok(batch) => Box::pin(self.store(source, start, batch, now_ms)).await,
             // The cursor may be old only because another archiver has gone ahead.
             Err(reason) => {
                 Ok(self.skip_stored_batches().await?.unwrap_or(Polled::NeedsBase(reason)))
