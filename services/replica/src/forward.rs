@@ -1,18 +1,19 @@
 //! HTTP client that forwards a request by one hop, with the caller's deadline and trace context.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::headers;
 use bytes::Bytes;
-use chassis::StartError;
+use chassis::{Context, StartError};
 use client::http::{Call, Client, Config, Path, Query, Reply, Streaming};
 use client::{Outcome, TlsConfig, Url};
 use http::{HeaderMap, Method};
 use resilience::retry::Repeat;
 
-use crate::config::{Member, Replication};
+use crate::config::{Member, Settings};
+use crate::membership::Membership;
+use crate::node_clients::NodeClients;
 
 /// End-to-end headers, which determine the meaning of a request. The others apply to one hop: with
 /// a browser's `User-Agent`, the next node would check the member's host name against
@@ -28,11 +29,30 @@ const FORWARDED_HEADERS: [&str; 8] = [
     headers::SESSION,
 ];
 
+/// The current nodes of a group.
+pub(crate) trait NodeList: Send + Sync {
+    /// Returns the voting members other than this node.
+    fn voters(&self) -> Vec<Member>;
+
+    fn client_url(&self, name: &str) -> Option<String>;
+}
+
+impl NodeList for Membership {
+    fn voters(&self) -> Vec<Member> {
+        self.roster().other_voters().map(Member::from).collect()
+    }
+
+    fn client_url(&self, name: &str) -> Option<String> {
+        let roster = self.roster();
+        roster.contacts().find(|member| member.name == name).map(|member| member.url.clone())
+    }
+}
+
 /// Clients for the public listeners of other nodes.
-#[derive(Clone)]
 pub(crate) struct Forwarder {
     node: String,
-    members: BTreeMap<String, Client>,
+    pub(crate) members: Box<dyn NodeList>,
+    clients: NodeClients,
 }
 
 /// A client's request, as received.
@@ -52,15 +72,12 @@ impl ForwardedRequest {
 }
 
 impl Forwarder {
-    pub(crate) fn new(
-        node: &str,
-        replication: &Replication,
-        trust: &Arc<TlsConfig>,
-    ) -> Result<Self, StartError> {
+    pub(crate) fn new(context: &Context<Settings>, membership: Membership) -> Self {
+        let replication = &context.config.replication;
         // After `no-leader`, another node may become the primary, so the handler retries instead.
         let retries =
             if replication.awaits_primary() { 0 } else { Config::default().retry.retries_max };
-        Self::for_members(node, trust, &replication.others(node), retries)
+        Self::for_members(&context.node, &context.trust, Box::new(membership), retries)
     }
 
     /// Creates a forwarder from `node` to `members`. A request that was certainly not executed is
@@ -68,23 +85,19 @@ impl Forwarder {
     pub(crate) fn for_members(
         node: &str,
         trust: &Arc<TlsConfig>,
-        members: &[Member],
+        members: Box<dyn NodeList>,
         retries: u32,
-    ) -> Result<Self, StartError> {
+    ) -> Self {
         let mut config = Config { trust: Arc::clone(trust), ..Config::default() };
         config.retry.retries_max = retries;
-        let mut clients = BTreeMap::new();
-        for member in members {
-            let client = http_client(config.clone(), &member.url, "invalid member URL")?;
-            clients.insert(member.name.clone(), client);
-        }
-        Ok(Self { node: node.to_owned(), members: clients })
+        Self { node: node.to_owned(), members, clients: NodeClients::new(config) }
     }
 
     /// Returns a random member.
-    pub(crate) fn any(&self) -> Option<&str> {
-        let index = rand::random_range(0..self.members.len().max(1));
-        self.members.keys().nth(index).map(String::as_str)
+    pub(crate) fn any(&self) -> Option<String> {
+        let voters = self.members.voters();
+        let index = rand::random_range(0..voters.len().max(1));
+        voters.into_iter().nth(index).map(|member| member.name)
     }
 
     /// Returns whether a peer has forwarded this request, which rules out another hop.
@@ -118,9 +131,10 @@ impl Forwarder {
         request: ForwardedRequest,
         timeout: Duration,
     ) -> Result<Call, client::Error> {
-        let Some(client) = self.members.get(primary) else {
+        let url = self.members.client_url(primary);
+        let Some(client) = url.and_then(|url| self.clients.get(&url)) else {
             let detail = format!(
-                "the primary `{primary}` is not in this node's member list; use the same list on every node"
+                "the primary `{primary}` is not in this node's member list; retry, or use the same list on every node"
             );
             let code = api::problem::Code::NoLeader;
             return Err(client::Error::local(code, Outcome::NotDone, detail));

@@ -14,11 +14,12 @@
 //! - `failover`: elections, switchover and the primary lease.
 //! - `survey`: compares the members' configurations and logs.
 //! - `feeds`: wakes the change feeds that a committed entry matches.
+//! - `peer_hosts`: the hosts whose certificates the peer listener accepts.
 //! - `groups`: the other replication groups of a sharded store.
 //! - `driver`: the task that runs the replication core.
 //! - `pubsub`: the bus that carries the Pub/Sub messages of Redis clients to all nodes.
 //! - `salvage`, `data_dir`, `restore`: offline repair, startup, crash recovery and restore.
-//! - `peer`, `forward`: RPC between members, and request forwarding.
+//! - `peer`, `forward`, `node_clients`: RPC between members, and request forwarding.
 //! - `update`: the read-modify-write operations that the driver runs.
 //! - `blocking_write`: the writes that wait in the driver until a key has something for them.
 //! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
@@ -62,7 +63,9 @@ mod key_watchers;
 mod log;
 mod membership;
 mod migration;
+mod node_clients;
 mod peer;
+mod peer_hosts;
 mod pubsub;
 mod recent_reads;
 mod redis;
@@ -109,6 +112,7 @@ use log::growth_file::GrowthFile;
 use peer::PeerConnector;
 use peer::install::SnapshotReceiver;
 use peer::rpc::Members;
+use peer_hosts::PeerHosts;
 use pubsub::Bus;
 use repair::scrub::NodeFiles;
 use repair::segments::SegmentRepair;
@@ -149,8 +153,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let connector = PeerConnector { tasks, stop: context.stop.clone(), trust, process };
     // Set before `prepare` narrows the member list, so that old members can still connect and learn
     // that they are fenced.
-    let hosts = context.config.replication.hosts();
-    context.members.set(move |is| hosts.iter().any(|host| is(host)));
+    let peer_hosts = PeerHosts::install(&context);
     let mut dir = data_dir::prepare(&mut context, &connector).await?;
     let config = Arc::clone(&context.config);
     let clock = context.clock.clone();
@@ -161,6 +164,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let was_primary = handle.was_primary;
     let members = connect_members(&context, &driver, &handle, connector.clone());
     let (replica, lease_task) = assemble(&context, &driver, handle, &members)?;
+    follow_members(&context, &replica, peer_hosts);
     let Shared { view, survey, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), dir, was_primary);
     let reporting = survey.clone().report_health(context.health.clone(), context.stop.clone());
@@ -204,6 +208,16 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
             }
         }),
     })
+}
+
+/// Admits the current members of all groups as peers, and records those of the other groups.
+fn follow_members(context: &Context<Settings>, replica: &ReplicaHandle, peer_hosts: PeerHosts) {
+    let Shared { membership, groups, .. } = &*replica.shared;
+    peer_hosts.follow(membership.clone(), groups.clone());
+    if let Some(groups) = groups {
+        let recording = groups.member_lists().record(context.config.base.data_dir.clone());
+        spawn_until_stop(context, "record_group_members", recording);
+    }
 }
 
 fn connect_members(
@@ -253,7 +267,7 @@ fn assemble(
     members: &Members,
 ) -> Result<(ReplicaHandle, Option<LeaseTask>), StartError> {
     let DriverHandle { inbox, writes, view, signals, status, lag_history, .. } = handle;
-    let forward = Forwarder::new(&context.node, &context.config.replication, &context.trust)?;
+    let forward = Forwarder::new(context, driver.membership.clone());
     let copies = CopyTracker::default();
     let features = driver.features.clone();
     let survey = Survey::new(
@@ -264,7 +278,7 @@ fn assemble(
         copies.clone(),
         features,
     );
-    let groups = Groups::new(context)?;
+    let groups = Groups::new(context, &driver.membership);
     let metrics = Metrics::new(&context.metrics);
     let clock = context.clock.clone();
     let promotions = metrics.promotions.clone();

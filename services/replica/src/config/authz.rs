@@ -4,7 +4,7 @@
 use api::auth::Role::{Admin, Read, Write};
 use api::replica::{
     BATCH, BATCH_GET, CHANGES, COPY_LIMIT, DEMOTE, DIGEST, DISCARDED, ELEMENTS, INCREMENT, KEY,
-    KEYS, MOVE_SLOTS, PROMOTE, REPLICATION, SLOTS, SNAPSHOT, TTL, VERIFY,
+    KEYS, MEMBER, MEMBERS, MOVE_SLOTS, PROMOTE, REPLICATION, SLOTS, SNAPSHOT, TTL, VERIFY,
 };
 use chassis::auth::Need::{All, Below, Known, Named};
 use chassis::auth::{Rule, rule};
@@ -29,6 +29,8 @@ pub(super) const RULES: &[Rule] = &[
     chassis::connections::RULES[0],
     chassis::connections::RULES[1],
     rule(COPY_LIMIT, All(Read), All(Admin)),
+    rule(MEMBERS, All(Read), All(Admin)),
+    rule(MEMBER, All(Read), All(Admin)),
     rule(PROMOTE, All(Admin), All(Admin)),
     rule(DEMOTE, All(Admin), All(Admin)),
     // These two expose values.

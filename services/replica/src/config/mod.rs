@@ -219,14 +219,6 @@ impl Default for Store {
 }
 
 impl Replication {
-    /// Returns the peer hosts of this group and of all other groups.
-    pub(crate) fn hosts(&self) -> Vec<String> {
-        let others = self.groups.iter().flat_map(|group| &group.members);
-        let urls = self.members.iter().chain(others).map(|member| &member.peer_url);
-        let host = |url: &String| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned());
-        urls.filter_map(host).collect()
-    }
-
     pub(crate) fn heartbeat(&self) -> Duration {
         Duration::from_millis(self.heartbeat_ms)
     }

@@ -5,6 +5,7 @@
 //! **Invariant:** the cache is used only for routing. A group's own log decides which keys it
 //! serves.
 
+pub(crate) mod member_lists;
 mod metrics;
 pub(crate) mod rpc;
 
@@ -13,10 +14,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::problem::Code;
+use chassis::Context;
 use chassis::clock::Clock;
-use chassis::{Context, StartError};
-use client::TlsConfig;
-use client::http::Client;
 use erased::join_all;
 use mutex::Mutex;
 use replication::Position;
@@ -24,8 +23,11 @@ use replication::slots::{GroupTag, Slot, Table};
 use telemetry::trace::WithContext as _;
 
 use crate::config::{Member, Settings};
-use crate::forward::{Forwarder, http_client};
+use crate::forward::{Forwarder, NodeList};
+use crate::membership::Membership;
+use crate::node_clients::NodeClients;
 
+use member_lists::{MemberLists, OtherGroup};
 use metrics::Metrics;
 
 /// Minimum interval between refreshes, however many requests are waiting.
@@ -44,6 +46,7 @@ struct Shared {
     clock: Clock,
     /// In the order of the configuration.
     all: Vec<Group>,
+    member_lists: MemberLists,
     cached: Mutex<BTreeMap<String, CachedGroup>>,
     /// Time of the last refresh. The lock is held during a refresh.
     refreshed_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
@@ -56,8 +59,17 @@ pub(crate) struct Group {
     pub(crate) name: String,
     /// For the public listeners.
     pub(crate) forward: Forwarder,
-    /// For the peer listeners, with the node names.
-    peers: Vec<(String, Client)>,
+    /// For the peer listeners.
+    peers: NodeClients,
+    /// Its members in `replication.groups`; empty for this node's group.
+    configured: Vec<Member>,
+}
+
+impl Group {
+    /// Returns the voting members other than this node.
+    pub(crate) fn members(&self) -> Vec<Member> {
+        self.forward.members.voters()
+    }
 }
 
 /// The state that a group last reported.
@@ -87,32 +99,47 @@ pub(crate) struct Progress {
 
 impl Groups {
     /// Returns `None` in an unsharded store.
-    pub(crate) fn new(context: &Context<Settings>) -> Result<Option<Self>, StartError> {
+    pub(crate) fn new(context: &Context<Settings>, membership: &Membership) -> Option<Self> {
         let replication = &context.config.replication;
         if replication.groups.is_empty() {
-            return Ok(None);
+            return None;
         }
         let me = replication.group.clone();
+        let member_lists = MemberLists::load(&context.config.base.data_dir);
+        let trust = Arc::clone(&context.peer_trust);
+        let mut peer_config = client::http::Config { trust, ..Default::default() };
+        // The caller decides whether to retry, and on which node.
+        peer_config.retry.retries_max = 0;
         let mut all = Vec::new();
         for group in &replication.groups {
-            let mut members =
-                if group.name == me { replication.members.clone() } else { group.members.clone() };
-            members.retain(|member| group.name != me || member.name != context.node);
-            let forward = Forwarder::for_members(&context.node, &context.trust, &members, 0)?;
-            let peers = members.iter().map(|member| peer(member, &context.peer_trust));
-            let peers = peers.collect::<Result<_, _>>()?;
-            all.push(Group { name: group.name.clone(), forward, peers });
+            let is_own = group.name == me;
+            let members: Box<dyn NodeList> = if is_own {
+                Box::new(membership.clone())
+            } else {
+                Box::new(OtherGroup { configured: group.clone(), lists: member_lists.clone() })
+            };
+            all.push(Group {
+                name: group.name.clone(),
+                forward: Forwarder::for_members(&context.node, &context.trust, members, 0),
+                peers: NodeClients::new(peer_config.clone()),
+                configured: if is_own { Vec::new() } else { group.members.clone() },
+            });
         }
-        Ok(Some(Self(Arc::new(Shared {
+        Some(Self(Arc::new(Shared {
             tag: GroupTag::of(&me),
             me,
             clock: context.clock.clone(),
             all,
+            member_lists,
             cached: Mutex::default(),
             refreshed_at: Arc::default(),
             progress: Mutex::default(),
             metrics: Metrics::new(&context.metrics),
-        }))))
+        })))
+    }
+
+    pub(crate) fn member_lists(&self) -> &MemberLists {
+        &self.0.member_lists
     }
 
     /// Returns the name of this node's group.
@@ -149,7 +176,7 @@ impl Groups {
         if self.primary(&group.name).is_none() {
             self.refresh().await;
         }
-        self.primary(&group.name).or_else(|| group.forward.any().map(str::to_owned))
+        self.primary(&group.name).or_else(|| group.forward.any())
     }
 
     /// Forgets the primary of `group` if a request to it failed in a way that suggests a failover.
@@ -244,14 +271,6 @@ fn newest<'a>(holders: impl Iterator<Item = (&'a str, u64)>) -> Option<(String, 
     newest.map(|(holder, epoch)| (holder.to_owned(), epoch))
 }
 
-fn peer(member: &Member, trust: &Arc<TlsConfig>) -> Result<(String, Client), StartError> {
-    let mut config = client::http::Config { trust: Arc::clone(trust), ..Default::default() };
-    // The caller decides whether to retry, and on which node.
-    config.retry.retries_max = 0;
-    let client = http_client(config, &member.peer_url, "replication.groups: invalid peer_url")?;
-    Ok((member.name.clone(), client))
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
@@ -263,14 +282,18 @@ mod tests {
     async fn refresh_is_completed_after_its_request_is_cancelled() {
         let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", unresponsive.local_addr().unwrap());
-        let client = http_client(client::http::Config::default(), &url, "invalid URL").unwrap();
-        let forward = Forwarder::for_members("a1", &Arc::default(), &[], 0).unwrap();
-        let other = Group { name: "b".to_owned(), forward, peers: vec![("b1".to_owned(), client)] };
+        let members = vec![Member { name: "b1".to_owned(), url: url.clone(), peer_url: url }];
+        let configured = crate::config::Group { name: "b".to_owned(), members };
+        let members = Box::new(OtherGroup { configured, lists: MemberLists::default() });
+        let forward = Forwarder::for_members("a1", &Arc::default(), members, 0);
+        let peers = NodeClients::new(client::http::Config::default());
+        let other = Group { name: "b".to_owned(), forward, peers, configured: Vec::new() };
         let groups = Groups(Arc::new(Shared {
             me: "a".to_owned(),
             tag: GroupTag::of("a"),
             clock: Clock::system(),
             all: vec![other],
+            member_lists: MemberLists::default(),
             cached: Mutex::default(),
             refreshed_at: Arc::default(),
             progress: Mutex::default(),

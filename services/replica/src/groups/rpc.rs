@@ -11,7 +11,9 @@ use replication::slots::{Arrival, Claim, SlotSet, Table};
 use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
 
+use super::member_lists::MemberReport;
 use super::{CachedGroup, Group, Groups, Progress, REFRESH_TIMEOUT};
+use crate::config::Member;
 
 /// Path on the peer listener.
 pub(crate) const RPC_PATH: &str = "/peer/v1/slots";
@@ -70,6 +72,9 @@ pub(crate) enum GroupReply {
         /// Present until a restored group has logged its table.
         #[serde(default)]
         claim: Option<Box<Claim>>,
+        /// Releases before 0.4.0 do not send it.
+        #[serde(default)]
+        members: Option<Box<MemberReport>>,
     },
     /// The node is not the primary, or cannot confirm that it is.
     NotPrimary { primary: Option<String> },
@@ -111,8 +116,8 @@ impl Groups {
     ) -> Result<GroupState, GroupError> {
         let name = &*group.name;
         let mut failure = GroupError::NoPrimary(name.to_owned());
-        for (_, client) in self.nodes(group) {
-            let reply = self.request_node(group, client, operation.clone(), REQUEST_TIMEOUT).await;
+        for client in self.nodes(group) {
+            let reply = self.request_node(group, &client, operation.clone(), REQUEST_TIMEOUT).await;
             match reply {
                 Ok(reply) => {
                     self.cache_reply(group, reply.clone());
@@ -151,38 +156,66 @@ impl Groups {
     }
 
     /// Returns the nodes of a group, with the known primary first.
-    pub(crate) fn nodes<'a>(&self, group: &'a Group) -> Vec<&'a (String, Client)> {
+    pub(crate) fn nodes(&self, group: &Group) -> Vec<Client> {
+        self.clients_of(group, group.members())
+    }
+
+    fn clients_of(&self, group: &Group, mut members: Vec<Member>) -> Vec<Client> {
         let primary = self.primary(&group.name);
-        let mut nodes: Vec<_> = group.peers.iter().collect();
         // Shuffle the others, because one may be paused.
-        nodes.sort_by_cached_key(|(name, _)| {
-            (Some(name) != primary.as_ref(), rand::random::<u32>())
+        members.sort_by_cached_key(|member| {
+            (Some(&member.name) != primary.as_ref(), rand::random::<u32>())
         });
-        nodes
+        members.iter().filter_map(|member| group.peers.get(&member.peer_url)).collect()
     }
 
     /// Refreshes the cache from any node of `group`, preferably its primary.
     pub(super) async fn refresh_group(&self, group: &Group) {
-        let refresh = async {
-            for (_, client) in self.nodes(group) {
-                let reply = self.request_node(group, client, GroupOp::Table, REFRESH_TIMEOUT).await;
-                if let Ok(reply @ GroupReply::Table { .. }) = reply {
-                    return self.cache_reply(group, reply);
-                }
+        let current = group.members();
+        // A group that was lost or restored starts again at its configured addresses.
+        let mut former = group.configured.clone();
+        former.retain(|member| !current.contains(member));
+        for members in [current, former] {
+            let request = self.request_table(group, members);
+            if let Ok(Some(reply)) = tokio::time::timeout(REFRESH_TIMEOUT, request).await {
+                return self.cache_reply(group, reply);
             }
-            self.forget_primary(&group.name);
-        };
-        if tokio::time::timeout(REFRESH_TIMEOUT, refresh).await.is_err() {
             // Try another node first next time.
             self.forget_primary(&group.name);
         }
     }
 
-    fn cache_reply(&self, group: &Group, reply: GroupReply) {
-        if let GroupReply::Table { table, at, leads, primary, progress, .. } = reply {
-            let table = Arc::new(*table);
-            self.update_cache(&group.name, CachedGroup { table, at, leads, primary, progress });
+    /// Returns the table of the first of `members` that responds.
+    async fn request_table(&self, group: &Group, members: Vec<Member>) -> Option<GroupReply> {
+        for client in self.clients_of(group, members) {
+            let reply = self.request_node(group, &client, GroupOp::Table, REFRESH_TIMEOUT).await;
+            if let Ok(reply @ GroupReply::Table { .. }) = reply {
+                return Some(reply);
+            }
         }
+        None
+    }
+
+    fn cache_reply(&self, group: &Group, reply: GroupReply) {
+        let GroupReply::Table { table, at, leads, primary, progress, members, .. } = reply else {
+            return;
+        };
+        let lists = self.member_lists();
+        match members {
+            Some(report) if group.name == self.me() => {
+                // The primary of a group is a better source.
+                for (name, list) in &report.others {
+                    if self.get(name).is_some() && self.primary(name).is_none() {
+                        lists.accept_if_newer(name, list);
+                    }
+                }
+            }
+            Some(report) if leads => lists.accept_from_primary(&group.name, &report),
+            Some(report) => lists.accept_if_newer(&group.name, &report.own),
+            None => (),
+        }
+        let table = Arc::new(*table);
+        self.update_cache(&group.name, CachedGroup { table, at, leads, primary, progress });
     }
 }
 

@@ -17,7 +17,7 @@ use client::http::{Path, Streaming};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
 use http::request::Parts;
-use http::{StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use serde::de::DeserializeOwned;
 
 use super::Result;
@@ -107,7 +107,19 @@ pub(super) async fn changes(
             monitor.record_failure(&failure);
         }
     });
-    Ok(respond(frames.boxed()))
+    let mut response = respond(frames.boxed());
+    if let Some(urls) = member_urls(&replica) {
+        response.headers_mut().insert(api::replica::MEMBER_URLS_HEADER, urls);
+    }
+    Ok(response)
+}
+
+/// Lists the voting members once they have changed, so that the archiver outlives its endpoints.
+fn member_urls(replica: &ReplicaHandle) -> Option<HeaderValue> {
+    let roster = Some(replica.roster()).filter(|roster| roster.is_logged())?;
+    let voters = roster.members().iter().filter(|member| !member.is_learner);
+    let urls: Vec<_> = voters.map(|member| member.url.as_str()).collect();
+    urls.join(" ").parse().ok()
 }
 
 fn respond(frames: Frames) -> Response {

@@ -162,7 +162,7 @@ pub(super) async fn send_to_group(call: Call<'_>, group: &Group, body: Bytes) ->
     let groups = call.replica.shared.groups.as_ref();
     let groups = groups.ok_or_else(|| GroupError::NoGroup(group.name.clone()))?;
     let node = if group.name == groups.me() {
-        call.replica.primary_name().or_else(|| group.forward.any().map(str::to_owned))
+        call.replica.primary_name().or_else(|| group.forward.any())
     } else {
         groups.target(group).await
     };

@@ -12,6 +12,7 @@ mod group_param;
 mod input;
 mod item;
 mod kv;
+mod members;
 mod openapi;
 mod peer;
 mod problem;
@@ -61,6 +62,7 @@ fn group_routes(
     let route_to_group = axum::middleware::from_fn_with_state(state, group_param::route_to_group);
     Router::new()
         .merge(replication::router())
+        .merge(members::router())
         .merge(copy_limit::router())
         .merge(digest::router())
         .merge(snapshot::router())
@@ -107,8 +109,8 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     tags(
         (name = "kv", description = "Read and write keys, one at a time or in atomic batches."),
         (name = "replication",
-            description = "Change feed, snapshots, replication status, failover and consistency \
-                           checks of one replication group."),
+            description = "Change feed, snapshots, replication status, members, failover and \
+                           consistency checks of one replication group."),
         (name = "slots",
             description = "Sharding: the assignment of hash slots to replication groups.")
     ),
@@ -130,6 +132,9 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         replication::promote,
         replication::demote,
         replication::discarded,
+        members::list_members,
+        members::add_member,
+        members::remove_member,
         copy_limit::get_copy_limit,
         copy_limit::set_copy_limit,
         copy_limit::update_copy_limit,

@@ -90,6 +90,33 @@ pub(super) struct WriteHeaders {
     session: Option<String>,
 }
 
+/// Request headers of a membership change.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct MemberChangeHeaders {
+    /// Unique request ID of 1 to 255 bytes. After a success, a retry with the same ID returns the first
+    /// response and changes nothing.
+    #[param(rename = "idempotency-key")]
+    idempotency_key: Option<String>,
+}
+
+/// Error responses common to all membership changes.
+#[derive(utoipa::IntoResponses)]
+pub(super) enum MemberChangeProblems {
+    /// The change conflicts with the current members, or would leave no quorum. `detail` has the remedy.
+    #[response(status = 409)]
+    Conflict(ProblemDetails),
+    /// The `Idempotency-Key` was already used for a different request.
+    #[response(status = 422)]
+    Mismatch(ProblemDetails),
+    /// There is no primary, or another change is running. Nothing has changed; retry.
+    #[response(status = 503)]
+    Unavailable(ProblemDetails),
+    /// No quorum confirmed the change in time. It may still take effect; retry, or list the members.
+    #[response(status = 504)]
+    Indeterminate(ProblemDetails),
+}
+
 /// The session of a write that has no conditional headers.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]

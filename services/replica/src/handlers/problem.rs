@@ -7,6 +7,7 @@ use super::input::encode;
 use crate::encoding::to_wire;
 use crate::failover::promotion::PromotionError;
 use crate::groups::rpc::GroupError;
+use crate::membership::MemberError;
 use crate::replica::digest::DigestError;
 use crate::replica::read::ReadError;
 use crate::store::engine::EngineError;
@@ -127,6 +128,22 @@ impl From<GroupError> for Problem {
     }
 }
 
+impl From<MemberError> for Problem {
+    fn from(error: MemberError) -> Self {
+        let code = match &error {
+            MemberError::NotPrimary => Code::NoLeader,
+            MemberError::Invalid(_) => Code::InvalidRequest,
+            MemberError::Unknown(_) => Code::MemberNotFound,
+            MemberError::IsPrimary(_) | MemberError::Conflict(_) | MemberError::NoQuorum(_) => {
+                Code::Conflict
+            }
+            MemberError::Busy => Code::Unavailable,
+            MemberError::Indeterminate => Code::Indeterminate,
+        };
+        Self::from_error(code, &error)
+    }
+}
+
 impl From<PromotionError> for Problem {
     fn from(error: PromotionError) -> Self {
         let code = match &error {
@@ -134,6 +151,7 @@ impl From<PromotionError> for Problem {
             | PromotionError::Behind { .. }
             | PromotionError::SwitchoverFailed(_)
             | PromotionError::Contested
+            | PromotionError::NotVoter(_)
             | PromotionError::AlreadyPrimary(_)
             | PromotionError::NoSuccessor(_) => Code::Conflict,
             PromotionError::UnknownMember(_) => Code::MemberNotFound,

@@ -16,6 +16,13 @@ pub(crate) struct RosterEntry {
     pub(crate) is_learner: bool,
 }
 
+impl From<&RosterEntry> for Member {
+    fn from(entry: &RosterEntry) -> Self {
+        let RosterEntry { name, url, peer_url, .. } = entry.clone();
+        Self { name, url, peer_url }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Roster {
     node: String,

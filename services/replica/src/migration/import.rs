@@ -366,7 +366,7 @@ impl<'a> Importer<'a> {
         let request = ExportRequest { slots: *slots, after, slice };
         let mut cause = String::new();
         let mut broken = None;
-        for (_, client) in groups.nodes(group) {
+        for client in groups.nodes(group) {
             let call = client.call(Method::POST, Path::encoded(EXPORT));
             let call = call.json(&request).timeout(EXPORT_IDLE_TIMEOUT);
             match call.repeat(Repeat::Unsafe).stream().await {

@@ -70,7 +70,8 @@ impl Server {
             member.name = listener.member;
             topology.members.push(member);
         }
-        let others = self.replica.names().len();
+        let roster = self.replica.roster();
+        let others = roster.other_voters().count();
         topology.acknowledging_replicas = match shared.config.redis.ack {
             AckLevel::Async => 0,
             AckLevel::Semi => others.min(1),
@@ -85,7 +86,7 @@ impl Server {
         topology.uptime_seconds = self.replica.local_ms() / 1000;
         topology.connections = self.clients.open_count();
         topology.max_connections = shared.config.base.limits.max_connections as u64;
-        let own_vote = usize::from(!shared.config.replication.follows());
+        let own_vote = usize::from(roster.is_voter());
         topology.voters = others + own_vote;
         topology.reachable_voters = shared.survey.responding_members() + own_vote;
         topology.is_partitioned = self.replica.is_partitioned();
@@ -103,12 +104,14 @@ impl Server {
     fn listeners(&self, name: Option<&str>) -> Vec<RedisListener> {
         let shared = &self.replica.shared;
         let mut listeners = shared.survey.redis_listeners(name);
-        for listener in &mut listeners {
-            let mut members = shared.config.replication.members.iter();
-            if let Some(member) = members.find(|member| member.name == listener.member) {
-                listener.address = listener.address.clone().with_host_of(member);
-            }
-        }
+        let roster = self.replica.roster();
+        // A learner may have no data yet.
+        listeners.retain_mut(|listener| {
+            let member = roster.find(&listener.member).filter(|member| !member.is_learner);
+            let Some(member) = member else { return false };
+            listener.address = listener.address.clone().with_host_of(&member.into());
+            true
+        });
         if let Some(address) = self.addresses.for_listener(name) {
             listeners.push(RedisListener {
                 member: shared.node.clone(),

@@ -28,13 +28,13 @@ pub(crate) struct FollowerSpans<'a> {
     submitted: Instant,
     /// Set at the compact level, until the write is durable on the primary.
     unsynced: Option<Timeline>,
-    acknowledged: Vec<&'a str>,
-    pending: Vec<Follower<'a>>,
+    acknowledged: Vec<String>,
+    pending: Vec<Follower>,
 }
 
-struct Follower<'a> {
+struct Follower {
     id: MemberId,
-    name: &'a str,
+    name: String,
     span: ActiveSpan,
 }
 
@@ -88,7 +88,7 @@ impl<'a> FollowerSpans<'a> {
             });
             if has_confirmed {
                 follower.span.set("quartet.replication.confirmed", true);
-                self.acknowledged.push(follower.name);
+                self.acknowledged.push(follower.name.clone());
             }
             !has_confirmed
         });
@@ -97,10 +97,7 @@ impl<'a> FollowerSpans<'a> {
     /// Starts the spans if the write has a position. A rejected write has none.
     fn start(&mut self) -> Option<Position> {
         let position = self.accepted.get()?.position;
-        let shared = &*self.replica.shared;
-        let members = shared.config.replication.members.iter();
-        let followers = members.filter(|member| member.name != shared.node);
-        for (member, id) in followers.zip(0..) {
+        for member in self.replica.roster().other_voters() {
             let mut span = Span::internal("replicate")
                 .attr("quartet.follower", &member.name)
                 .attr("quartet.index", position.index.0);
@@ -108,7 +105,7 @@ impl<'a> FollowerSpans<'a> {
                 span = span.started_at(self.submitted);
             }
             let span = span.start();
-            self.pending.push(Follower { id: MemberId(id), name: &member.name, span });
+            self.pending.push(Follower { id: member.id, name: member.name.clone(), span });
         }
         self.position = Some(position);
         self.position
@@ -120,14 +117,14 @@ impl<'a> FollowerSpans<'a> {
         self.update();
         let Some(position) = self.position else { return };
         if self.replica.view().visible.index >= position.index {
-            self.acknowledged.push(&self.replica.shared.node);
+            self.acknowledged.push(self.replica.shared.node.clone());
         }
         self.acknowledged.sort_unstable();
         trace::annotate("quartet.replication.acknowledged", self.acknowledged.join(","));
         if self.pending.is_empty() {
             return;
         }
-        let names: Vec<_> = self.pending.iter().map(|follower| follower.name).collect();
+        let names: Vec<_> = self.pending.iter().map(|follower| follower.name.as_str()).collect();
         if matches!(result, Err(WriteError::Indeterminate { .. })) {
             trace::annotate("quartet.replication.missing", names.join(","));
             self.fail_pending(Code::Indeterminate, "in time");

@@ -25,8 +25,9 @@ impl ReplicaHandle {
     }
 
     fn reaches_majority(&self) -> bool {
-        let own_vote = usize::from(!self.shared.config.replication.follows());
-        let voters = self.names().len() + own_vote;
+        let roster = self.roster();
+        let own_vote = usize::from(roster.is_voter());
+        let voters = roster.other_voters().count() + own_vote;
         self.shared.survey.responding_members() + own_vote > voters / 2
     }
 }

@@ -9,7 +9,9 @@ use tokio::time::timeout_at;
 
 use super::ReplicaHandle;
 use super::read::ReadError;
+use crate::config::Member;
 use crate::driver::{Proposal, SlotCommand, claim_key};
+use crate::groups::member_lists::{MemberList, MemberReport};
 use crate::groups::rpc::{
     GroupError, GroupOp, GroupReply, GroupRequest, GroupState, REQUEST_TIMEOUT,
 };
@@ -91,9 +93,10 @@ impl ReplicaHandle {
             let detail = format!("group `{}` is not in its replication.groups", request.from);
             return GroupReply::Failed { detail };
         }
+        let members = self.member_report(groups, &request.from);
         let to = request.from;
         let command = match request.operation {
-            GroupOp::Table => return self.table_reply(groups, None),
+            GroupOp::Table => return self.table_reply(groups, None, members),
             GroupOp::Reconcile => SlotCommand::Reconcile { to },
             GroupOp::Fence { token, slots } => SlotCommand::Fence { token, to, slots },
             GroupOp::Transfer { token } => SlotCommand::Transfer { token },
@@ -109,7 +112,7 @@ impl ReplicaHandle {
         let deadline = self.shared.clock.now() + REQUEST_TIMEOUT;
         match self.slot_command(command, deadline).await {
             Ok(at) => match self.confirmed_table(deadline).await {
-                Ok(()) => self.table_reply(groups, Some(at)),
+                Ok(()) => self.table_reply(groups, Some(at), members),
                 Err(error) => GroupReply::Failed { detail: error.to_string() },
             },
             Err(
@@ -122,7 +125,27 @@ impl ReplicaHandle {
         }
     }
 
-    fn table_reply(&self, groups: &Groups, at: Option<Position>) -> GroupReply {
+    /// Returns the member lists for a node of the group `recipient`.
+    fn member_report(&self, groups: &Groups, recipient: &str) -> MemberReport {
+        let roster = self.roster();
+        let voters = roster.members().iter().filter(|member| !member.is_learner);
+        let members: Vec<_> = voters.map(Member::from).collect();
+        let configured = &self.shared.config.replication.members;
+        let has_moved_member = configured.iter().any(|member| !members.contains(member));
+        let is_own_group = recipient == groups.me();
+        MemberReport {
+            is_configured: !roster.is_logged() && !has_moved_member,
+            own: MemberList { version: roster.version(), members },
+            others: if is_own_group { groups.member_lists().all() } else { Default::default() },
+        }
+    }
+
+    fn table_reply(
+        &self,
+        groups: &Groups,
+        at: Option<Position>,
+        members: MemberReport,
+    ) -> GroupReply {
         let view = self.view();
         let claim = match view.pending_claim() {
             Ok(claim) => claim.map(Box::new),
@@ -130,6 +153,7 @@ impl ReplicaHandle {
         };
         GroupReply::Table {
             claim,
+            members: Some(Box::new(members)),
             table: Box::new(view.slots.as_deref().cloned().unwrap_or_default()),
             at: at.unwrap_or(view.visible),
             leads: matches!(view.role_state, RoleState::Primary { .. }),

@@ -1,12 +1,13 @@
-//! Builds the response of `GET /v1/replication` from a view.
+//! Builds the responses of `GET /v1/replication` and `GET /v1/replication/members` from a view.
 
 use std::time::Duration;
 
 use api::copy_progress::CopyList;
 use api::replica::{
-    FollowerStatus, LeaseStatus, PrimaryStatus, ReplicaStatus, ReplicationStatus, Role,
+    FollowerStatus, LeaseStatus, MemberListResponse, MemberRole, MemberStatus, PrimaryStatus,
+    ReplicaStatus, ReplicationStatus, Role,
 };
-use replication::Index;
+use replication::{Index, MemberId, Progress};
 use serde::Serialize;
 
 use super::ReplicaHandle;
@@ -25,6 +26,9 @@ pub(crate) struct ReplicationStatusResponse {
     /// entry. It is equal on all members and followers, and changes with a restore and with
     /// `--force-new-cluster`.
     cluster_id: Option<String>,
+    /// Progress of the new members that have not caught up yet; omitted on a replica, and if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    learners: Vec<ReplicaStatus>,
     /// Conflicts with the configuration or data of other members, and the unreachable members if they
     /// are a majority; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -35,7 +39,7 @@ pub(crate) struct ReplicationStatusResponse {
     outdated_nodes: Vec<String>,
     /// The oldest release that can open this node's data directory. It is `0.3.0` once the store has held a
     /// large Redis collection or a stream, and omitted before. It is `0.4.0` once the node has logged a
-    /// page edit or a write of more than 13 MiB.
+    /// page edit, a write of more than 13 MiB or a change of the members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     min_release: Option<&'static str>,
     /// Pub/Sub of the node's Redis clients; omitted without a Redis listener.
@@ -51,6 +55,7 @@ impl ReplicaHandle {
         ReplicationStatusResponse {
             status: self.status(),
             cluster_id: self.view().cluster_id(),
+            learners: self.learners(&self.view()),
             warnings: self.shared.survey.warnings(),
             outdated_nodes: self.shared.features.outdated_nodes(),
             min_release: self.shared.features.min_release(),
@@ -59,10 +64,38 @@ impl ReplicaHandle {
         }
     }
 
-    /// Returns the names of the other members, indexed by `MemberId`.
-    pub(crate) fn names(&self) -> Vec<String> {
-        let others = self.shared.config.replication.others(&self.shared.node);
-        others.into_iter().map(|member| member.name).collect()
+    /// Returns the members as this node knows them. Only the primary knows their progress.
+    pub(crate) fn member_list(&self) -> MemberListResponse {
+        let view = self.view();
+        let roster = self.roster();
+        let is_primary = matches!(view.role_state, RoleState::Primary { fenced_by: None, .. });
+        let mut others = self.replicas(&view, self.local_ms());
+        others.extend(self.learners(&view));
+        let mut list = MemberListResponse::default();
+        list.group.clone_from(&self.shared.config.replication.group);
+        list.version = roster.version();
+        list.primary = is_primary.then(|| self.shared.node.clone());
+        for entry in roster.members() {
+            let mut member = MemberStatus::default();
+            member.name.clone_from(&entry.name);
+            member.url.clone_from(&entry.url);
+            member.peer_url.clone_from(&entry.peer_url);
+            // A client that waits for a promotion must not see one that a failover could undo.
+            let committed = roster.committed().find(&entry.name);
+            let is_learner = entry.is_learner || committed.is_some_and(|listed| listed.is_learner);
+            member.role = if is_learner { MemberRole::Learner } else { MemberRole::Replica };
+            if list.primary.as_ref() == Some(&entry.name) {
+                member.role = MemberRole::Primary;
+                member.connected = Some(true);
+                member.lag_entries = Some(0);
+            } else if is_primary {
+                let progress = others.iter().find(|other| other.node == entry.name);
+                member.connected = Some(progress.is_some_and(|progress| progress.connected));
+                member.lag_entries = progress.and_then(|progress| progress.lag_entries);
+            }
+            list.members.push(member);
+        }
+        list
     }
 
     /// Returns the time for which this node is the primary with a valid lease. A candidate holds the
@@ -116,12 +149,26 @@ impl ReplicaHandle {
         followers.map(status).collect()
     }
 
-    /// Returns the progress of each configured replica; empty unless this node is the primary.
+    /// Returns the progress of each voting replica; empty unless this node is the primary.
     pub(crate) fn replicas(&self, view: &View, now_ms: u64) -> Vec<ReplicaStatus> {
         let RoleState::Primary { replicas, .. } = &view.role_state else { return Vec::new() };
-        let names = self.names();
+        self.progress_of(replicas, view, now_ms)
+    }
+
+    fn learners(&self, view: &View) -> Vec<ReplicaStatus> {
+        let RoleState::Primary { learners, .. } = &view.role_state else { return Vec::new() };
+        self.progress_of(learners, view, self.local_ms())
+    }
+
+    fn progress_of(
+        &self,
+        replicas: &[(MemberId, Progress)],
+        view: &View,
+        now_ms: u64,
+    ) -> Vec<ReplicaStatus> {
+        let roster = self.roster();
         let head = view.head.index();
-        let status = |(member, progress): &(replication::MemberId, replication::Progress)| {
+        let status = |(member, progress): &(MemberId, Progress)| {
             let confirmed = progress.confirmed;
             let durable = confirmed.map(|confirmed| confirmed.durable);
             // A disconnected replica may have lost what it acknowledged, so its lag is never 0.
@@ -135,7 +182,7 @@ impl ReplicaHandle {
                 }
             });
             ReplicaStatus {
-                node: names.get(member.0 as usize).cloned().unwrap_or_default(),
+                node: roster.name(*member).to_owned(),
                 connected: progress.connected,
                 // A replica acknowledges entries only in the current epoch.
                 epoch: confirmed.map(|_| view.epoch.0),

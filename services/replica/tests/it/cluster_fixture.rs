@@ -26,7 +26,9 @@ pub(crate) struct Cluster {
     dirs: Vec<TempDir>,
     members: usize,
     /// The source node of each non-member follower. Followers are numbered after the members.
-    following: Vec<usize>,
+    following: BTreeMap<usize, usize>,
+    /// The nodes that the configuration of each later member lists.
+    joiners: BTreeMap<usize, Vec<usize>>,
     /// Dedicated peer links by (from, to), which replace the shared relay of `to`.
     dedicated_links: BTreeMap<(usize, usize), Relay>,
     /// The wall clock of each node, which a test may skew.
@@ -63,7 +65,8 @@ impl Cluster {
         let mut cluster = Self {
             dirs: Vec::new(),
             members: count,
-            following: Vec::new(),
+            following: BTreeMap::new(),
+            joiners: BTreeMap::new(),
             dedicated_links: BTreeMap::new(),
             clocks: Vec::new(),
             virtual_clock: is_current_thread.then(virtual_clock),
@@ -112,11 +115,20 @@ impl Cluster {
     /// Starts a non-member follower of `node`, and returns its index.
     pub(crate) async fn follow(&mut self, node: usize) -> usize {
         let follower = self.nodes.len();
-        self.following.push(node);
+        self.following.insert(follower, node);
         self.add().await;
         self.run(follower).await;
         self.ready(follower).await;
         follower
+    }
+
+    /// Assigns addresses to a node whose configuration lists only itself and `known`, and returns its
+    /// index. The configurations of the other nodes stay as they are.
+    pub(crate) async fn prepare_joiner(&mut self, known: &[usize]) -> usize {
+        let joiner = self.nodes.len();
+        self.joiners.insert(joiner, known.iter().copied().chain([joiner]).collect());
+        self.add().await;
+        joiner
     }
 
     /// Gives `from` a dedicated link to `to`, effective from its next start.
@@ -144,10 +156,11 @@ impl Cluster {
             url: self.public[i].url.clone(),
             peer_url: self.dedicated_links.get(&(node, i)).unwrap_or(&self.peer[i]).url.clone(),
         };
-        let followed = node.checked_sub(self.members).map(|follower| self.following[follower]);
+        let followed = self.following.get(&node).copied();
         // A follower of a follower needs its source in the member list.
         let listed = (0..self.members).chain(followed.filter(|node| self.members <= *node));
-        config.replication.members = listed.map(member).collect();
+        let listed: Vec<_> = self.joiners.get(&node).cloned().unwrap_or_else(|| listed.collect());
+        config.replication.members = listed.into_iter().map(member).collect();
         config.replication.follow = followed.map(name).unwrap_or_default();
         (self.change)(&mut config);
         config
@@ -322,7 +335,7 @@ impl Cluster {
     }
 }
 
-fn name(node: usize) -> String {
+pub(crate) fn name(node: usize) -> String {
     format!("replica-{}", node + 1)
 }
 

@@ -22,6 +22,7 @@ mod force_new_cluster;
 mod forwarding;
 mod kv;
 mod lease;
+mod members;
 mod planned_stop;
 mod point_in_time;
 mod prefix;

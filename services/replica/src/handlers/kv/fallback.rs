@@ -25,7 +25,8 @@ pub(super) async fn read_elsewhere(
     body: Bytes,
 ) -> Result<Reply> {
     let Call { replica, parts, deadline } = call;
-    let mut members = replica.names();
+    let roster = replica.roster();
+    let mut members: Vec<_> = roster.other_voters().map(|member| member.name.clone()).collect();
     let is_late = replica.shared.clock.now() >= deadline;
     let is_catching_up = problem.details().extensions.contains_key(CATCHING_UP);
     let is_local_fault = problem.code() == Code::Unavailable || is_catching_up;

@@ -121,7 +121,7 @@ pub(super) fn single_key_write(
 
 /// The idempotency key of a request, scoped to its caller, and the fingerprint of its content. A
 /// forwarded request carries the client's token and original key, so every node derives the same.
-pub(super) fn idempotent_request(
+pub(in crate::handlers) fn idempotent_request(
     parts: &Parts,
     content: &[&[u8]],
 ) -> Result<Option<IdempotentRequest>> {

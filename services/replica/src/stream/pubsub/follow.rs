@@ -147,8 +147,8 @@ impl BusFollower {
     async fn follow(&self, member: &str, epoch: Epoch, start: StartAt) -> Result<()> {
         let shared = &self.replica.shared;
         let replication = &shared.config.replication;
-        let mut members = replication.members.iter();
-        let member = members.find(|other| other.name == member).ok_or(PeerError::Unexpected)?;
+        let roster = self.replica.roster();
+        let member = roster.find(member).ok_or(PeerError::Unexpected)?;
 
         let queue = Arc::new(FrameQueue::default());
         let _closing = queue.close_on_drop();
