@@ -1,6 +1,7 @@
 //! The contents of the replica's `Data` frames and cursors, in the postcard format. Archives store them, so
 //! add fields and variants only at the end.
 
+use archive::lag::LaggingGroup;
 use archive::{Checkpoint, Frame};
 use bytes::Bytes;
 use replication::command::Record;
@@ -82,8 +83,18 @@ impl GroupCursor {
         if self.is_sharded { String::new() } else { self.head.position.to_string() }
     }
 
+    /// Returns the recovery point of the group.
+    pub(super) const fn time_ms(&self) -> u64 {
+        self.next_ms.saturating_sub(1)
+    }
+
+    /// Describes the group for a report of its lag.
+    pub(super) fn lagging(&self) -> LaggingGroup {
+        LaggingGroup::new(format!("group `{}`", self.group), Some(self.time_ms()))
+    }
+
     pub(super) fn checkpoint(self) -> Checkpoint {
-        let time_ms = self.next_ms.saturating_sub(1);
+        let time_ms = self.time_ms();
         let position = self.position();
         Checkpoint::new(time_ms, position, Cursor { groups: vec![self] }.encode())
     }

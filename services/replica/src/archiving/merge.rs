@@ -1,13 +1,14 @@
 //! Merges the responses of the groups of a sharded store. Its history is that of the first group.
 
 use api::problem::Code;
-use archive::{Checkpoint, Frame};
+use archive::lag::Lag;
+use archive::{ChangesRequest, Checkpoint, Frame, Start};
 use chassis::problem::Problem;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use replication::slots::{SlotSet, Table, check_coverage};
 
-use super::Frames;
 use super::format::{Content, Cursor, GroupData};
+use super::{Frames, SERVICE};
 
 /// Merges bases. Fails with `slot-moving` unless each slot has exactly one owner in their snapshots.
 pub(crate) async fn bases(mut groups: Vec<Frames>) -> Result<Frames, Problem> {
@@ -59,6 +60,57 @@ pub(crate) async fn changes(groups: Vec<Frames>, cursor: &[u8]) -> Result<Frames
     }
     // The promise of the checkpoint must hold for every group.
     Ok(interleave(vec![start], remaining, u64::min))
+}
+
+/// Merges the batches of the groups that are available. The others keep their cursors, and lag. Returns
+/// `None` if no group can continue the archive, or if the store has other groups than the archive.
+pub(crate) async fn available_changes(
+    groups: Vec<Frames>,
+    group_count: usize,
+    request: &ChangesRequest,
+) -> Option<Frames> {
+    let archived = Cursor::decode(&request.cursor).ok()?;
+    if archived.groups.len() != group_count {
+        return None;
+    }
+    let mut available = Vec::new();
+    for mut frames in groups {
+        let Ok(Frame::Start(_)) = next(&mut frames).await else { continue };
+        match next(&mut frames).await {
+            // A base needs every group, so this one lags until the others are back.
+            Ok(Frame::NeedsBase(_)) | Err(_) => {}
+            Ok(frame) => available.push(stream::iter([Ok(frame)]).chain(frames).boxed()),
+        }
+    }
+    if available.is_empty() {
+        return None;
+    }
+    // The first group may be unavailable. Each of the others has found its own history in the cursor.
+    let start = Frame::Start(Start::new(SERVICE, request.history.clone(), Vec::new()));
+    let frames = interleave(vec![start], available, u64::min).map(move |frame| match frame {
+        Ok(Frame::Checkpoint(checkpoint)) => {
+            with_lag(&checkpoint, &archived).map(Frame::Checkpoint)
+        }
+        other => other,
+    });
+    Some(frames.boxed())
+}
+
+/// Adds the groups of `archived` that a checkpoint lacks.
+fn with_lag(checkpoint: &Checkpoint, archived: &Cursor) -> Result<Checkpoint, Problem> {
+    let mut cursor = Cursor::decode(&checkpoint.cursor).map_err(|_invalid| malformed())?;
+    let mut time_ms = checkpoint.time_ms;
+    let mut lagging = Vec::new();
+    for old in &archived.groups {
+        if cursor.groups.iter().all(|new| new.group != old.group) {
+            time_ms = time_ms.min(old.time_ms());
+            lagging.push(old.lagging());
+            cursor.groups.push(old.clone());
+        }
+    }
+    let mut merged = Checkpoint::new(time_ms, String::new(), cursor.encode());
+    merged.lag = Lag::new(checkpoint.time_ms, lagging);
+    Ok(merged)
 }
 
 /// Returns the batch of changes in `frames`, unless the store's history is not that of the archive.

@@ -14,7 +14,7 @@ use chassis::extract;
 use chassis::problem::Problem;
 use chassis::routing::post;
 use client::http::{Path, Streaming};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt as _, stream};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode, header};
@@ -74,7 +74,7 @@ pub(super) async fn base(
 /// Returns the committed log entries after a cursor, up to about 8 MiB per group, and describes the
 /// destructive ones. `quartet backup` calls it. Each primary retains its log after the cursor for a
 /// limited time and size. If one no longer has these entries, the response says that the archive needs a
-/// new base.
+/// new base. The response names the groups that are unavailable, and has the entries of the others.
 #[utoipa::path(
     post, path = "/v1/archive/changes", tag = "replication", operation_id = "archive_changes",
     request_body(content = inline(ArchiveFrames), content_type = "application/octet-stream",
@@ -168,12 +168,49 @@ impl Export<'_> {
     }
 
     async fn of_all_groups(&self, groups: &Groups) -> Result<Frames> {
+        if let Some(request) = self.changes.as_ref().filter(|request| request.accepts_lag) {
+            return self.of_available_groups(groups, request).await;
+        }
         let responses = groups.all().iter().map(|group| self.of_group(groups, group));
         let responses = try_join_all(responses).await?;
         match &self.changes {
             None => merge::bases(responses).await,
             Some(request) => merge::changes(responses, &request.cursor).await,
         }
+    }
+
+    async fn of_available_groups(
+        &self,
+        groups: &Groups,
+        request: &ChangesRequest,
+    ) -> Result<Frames> {
+        let responses = groups.all().iter().map(|group| self.of_group_in_time(groups, group));
+        let mut available = Vec::new();
+        let mut failure = None;
+        for response in join_all(responses).await {
+            match response {
+                Ok(frames) => available.push(frames),
+                Err(problem) => failure = Some(problem),
+            }
+        }
+        match failure {
+            None => merge::changes(available, &request.cursor).await,
+            Some(problem) => merge::available_changes(available, groups.all().len(), request)
+                .await
+                .ok_or(problem),
+        }
+    }
+
+    /// Leaves half of the request's time for the responses of the other groups.
+    async fn of_group_in_time(&self, groups: &Groups, group: &Group) -> Result<Frames> {
+        let Call { replica, deadline, .. } = self.call;
+        let timeout = deadline.saturating_duration_since(replica.shared.clock.now()) / 2;
+        let timeout = timeout.min(GROUP_TIMEOUT);
+        let response = tokio::time::timeout(timeout, Box::pin(self.of_group(groups, group))).await;
+        response.unwrap_or_else(|_elapsed| {
+            groups.on_failure(group, Code::NoLeader);
+            Err(GroupError::NoPrimary(group.name.clone()).into())
+        })
     }
 
     async fn of_group(&self, groups: &Groups, group: &Group) -> Result<Frames> {
@@ -229,6 +266,8 @@ fn outdated_primary(node: &str) -> Problem {
     Problem::new(Code::NoLeader, detail)
 }
 
+/// Time after which a group that has not started its response lags.
+const GROUP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// Time after which the response of an unresponsive primary is aborted.
 const IDLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 

@@ -78,8 +78,8 @@ impl Archive {
         operations.collect()
     }
 
-    /// Returns the output of a failed restore as the error.
-    fn restore(&self, data_dir: &Path, options: &[&str]) -> Result<(), String> {
+    /// Both results hold the output of the restore.
+    fn restore(&self, data_dir: &Path, options: &[&str]) -> Result<String, String> {
         let input = tempfile::NamedTempFile::new().unwrap();
         let frames = self.0.iter().flatten().chain([&Frame::End]);
         std::fs::write(&input, frames.flat_map(archive::encode).collect::<Vec<_>>()).unwrap();
@@ -87,7 +87,7 @@ impl Archive {
         command.args(["restore", "--archive-stream", "--data-dir"]).arg(data_dir).args(options);
         let output = command.stdin(File::open(&input).unwrap()).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        if output.status.success() { Ok(()) } else { Err(stderr) }
+        if output.status.success() { Ok(stderr) } else { Err(stderr) }
     }
 }
 
@@ -373,4 +373,36 @@ async fn value_that_spans_frames_of_base_is_restored() {
     archive.restore(&restored.dir(0), &["--until-ms", &until_ms]).unwrap();
     restored.launch().await;
     lead(&restored, 0).await.expect(&[STORED, ("MGET a z", "*2 $1 1 $1 2")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_that_is_down_lags_and_other_group_is_restored_to_newest_point() {
+    let [mut a, b] = start(1, Failover::Static).await;
+    move_slots(&a, json!({"slots": "0-1023", "to": "b"})).await;
+    settled([&a, &b], [0, 1024]).await;
+    let mut archive = Archive::base(&b, 0).await;
+    archive.sync(&b, 0).await;
+    a.kill(0).await;
+    put_all(&b, 0, "app").await;
+    let written_ms = Clock::system().unix_ms() + 50;
+    while archive.checkpoint().newest_ms() < written_ms {
+        let history = archive.start().history.clone();
+        let mut request = ChangesRequest::new(history, archive.checkpoint().cursor.clone(), 0);
+        request.accepts_lag = true;
+        archive.0.push(frames(&b, 0, archive::CHANGES_ROUTE, archive::encode(&request)).await);
+    }
+    assert_eq!(archive.checkpoint().lag.as_ref().unwrap().groups[0].name, "group `a`");
+
+    let restore = |archive: &Archive, target: &[&str]| {
+        let report = archive.restore(tempfile::tempdir().unwrap().path(), target).unwrap();
+        assert!(report.contains("restored 20 keys of group `b`"), "{report}");
+        report
+    };
+    let until = format!("--until-ms={written_ms}");
+    for report in [restore(&archive, &[]), restore(&archive, &[until.as_str()])] {
+        assert!(report.contains("warning: group `a` is archived only until"), "{report}");
+    }
+    a.run(0).await;
+    archive.sync(&b, 0).await;
+    assert!(!restore(&archive, &[]).contains("is archived only until"));
 }

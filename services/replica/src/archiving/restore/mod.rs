@@ -20,7 +20,7 @@ use self::extract::GroupState;
 use self::group::{GroupReplay, Limit, Phase};
 use self::slots::SlotCopies;
 use super::SERVICE;
-use super::format::{Content, Cursor, GroupData, PART};
+use super::format::{Content, Cursor, GroupCursor, GroupData, PART};
 use crate::config::restore_options::RestoreOptions;
 use crate::driver::claim_key;
 use crate::encoding::from_wire;
@@ -85,14 +85,24 @@ pub(crate) fn restore(
         Target::Time(until_ms) => until_ms,
         _ => {
             let replayed = store.groups.iter().map(|group| group.time_ms).min().unwrap_or(0);
-            replayed.max(input.checkpoint().time_ms)
+            replayed.max(input.checkpoint().newest_ms())
         }
     };
+    let lagging = store.lagging_groups(input.checkpoint(), time_ms)?;
+    for cursor in &lagging {
+        telemetry::note!("warning: {}", cursor.lagging());
+    }
     if let Some(path) = &options.replay.extract {
         extract::extract(&store.group_states()?, path, time_ms)?;
         return Ok(Vec::new());
     }
-    store.finish(&input.ancestors(), time_ms)
+    let mut restored = store.finish(&input.ancestors(), time_ms)?;
+    for group in &mut restored {
+        if let Some(cursor) = lagging.iter().find(|cursor| cursor.group == group.group) {
+            group.time_ms = Some(cursor.time_ms());
+        }
+    }
+    Ok(restored)
 }
 
 fn parse_position(text: &str) -> Result<Position> {
@@ -192,6 +202,19 @@ impl StoreReplay<'_> {
             group.ok_or_else(|| missing_group(&cursor.group))?.expect_head(cursor.head)?;
         }
         Ok(())
+    }
+
+    /// Returns the groups that the last checkpoint has only up to an earlier time.
+    fn lagging_groups(&self, checkpoint: &Checkpoint, time_ms: u64) -> Result<Vec<GroupCursor>> {
+        let time_ms = time_ms.min(checkpoint.newest_ms());
+        let has_reached = |name: &str| {
+            self.groups.iter().any(|group| group.name == name && group.phase == Phase::Reached)
+        };
+        let mut cursors = Cursor::decode(&checkpoint.cursor)?.groups;
+        cursors.retain(|cursor| {
+            checkpoint.lag.is_some() && cursor.time_ms() < time_ms && !has_reached(&cursor.group)
+        });
+        Ok(cursors)
     }
 
     /// Returns the claim of each group, or none if the store is not sharded.
