@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use api::headers;
 use bytes::Bytes;
-use chassis::{Context, StartError};
-use client::http::{Call, Client, Config, Path, Query, Reply, Streaming};
-use client::{Outcome, TlsConfig, Url};
+use chassis::Context;
+use client::http::{Call, Config, Path, Query, Reply, Streaming};
+use client::{Outcome, TlsConfig};
 use http::{HeaderMap, Method};
 use resilience::retry::Repeat;
 
@@ -147,11 +147,4 @@ impl Forwarder {
             .timeout(timeout)
             .repeat(Repeat::Unsafe))
     }
-}
-
-/// Creates a client for one node. `context` starts the error message.
-pub(crate) fn http_client(config: Config, url: &str, context: &str) -> Result<Client, StartError> {
-    let failed = |error: String| StartError::new(format!("{context} `{url}`: {error}"));
-    let url: Url = url.parse().map_err(|error| failed(format!("{error}")))?;
-    Client::new(config, [url]).map_err(|error| failed(error.to_string()))
 }

@@ -141,8 +141,10 @@ impl Roster {
         let mut addresses = std::mem::take(&mut self.addresses);
         addresses.announced.retain(|name, _| self.listed(name).is_some());
         addresses.moves.retain(|name, moved| {
-            moved.peer_url != moved.from
-                && self.listed(name).is_some_and(|listed| listed.peer_url == moved.from)
+            self.listed(name).is_some_and(|listed| {
+                let is_corrected = listed.is_learner && moved.url != listed.url;
+                listed.peer_url == moved.from && (moved.peer_url != moved.from || is_corrected)
+            })
         });
         self.addresses = addresses;
         self.entries.clear();

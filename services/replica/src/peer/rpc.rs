@@ -1,15 +1,14 @@
 //! JSON RPC between the members of a group, for elections, digests and survey reports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::problem::Code;
 use api::replica::Position;
-use client::http::{Client, Config, Path};
-use client::{Outcome, TlsConfig};
+use client::Outcome;
+use client::http::{Config, Path};
 use http::Method;
-use mutex::Mutex;
 use replication::digest::Sum;
 use replication::{Hash, MemberId};
 use resilience::retry::Repeat;
@@ -25,8 +24,8 @@ use super::report::{LogSummary, Profile, Report};
 use super::{HANDSHAKE_TIMEOUT, Process};
 use crate::config::Replication;
 use crate::features::FeatureGate;
-use crate::forward::http_client;
 use crate::membership::{Membership, Roster, RosterEntry};
+use crate::node_clients::NodeClients;
 use crate::view::View;
 
 /// Path on the peer listener.
@@ -141,9 +140,7 @@ pub(crate) struct Members {
     pub(crate) group: String,
     pub(crate) node: String,
     pub(crate) membership: Membership,
-    /// The clients by peer URL, each created on its first use.
-    clients: Arc<Mutex<BTreeMap<String, Client>>>,
-    trust: Arc<TlsConfig>,
+    clients: Arc<NodeClients>,
     tasks: TaskTracker,
     stop: CancellationToken,
     elects: bool,
@@ -160,12 +157,15 @@ impl Members {
         membership: Membership,
         connector: PeerConnector,
     ) -> Self {
+        let mut config = Config { trust: connector.trust, ..Config::default() };
+        // Disable the breaker: a member has no substitute, and may be needed as soon as it is back.
+        config.breaker.consecutive_failures = u32::MAX;
+        config.breaker.min_volume = u32::MAX;
         Self {
             group: replication.group.clone(),
             node: node.to_owned(),
             membership,
-            clients: Arc::default(),
-            trust: connector.trust,
+            clients: Arc::new(NodeClients::new(config)),
             tasks: connector.tasks,
             stop: connector.stop,
             elects: replication.elects(),
@@ -314,27 +314,13 @@ impl Members {
         request: &MemberRequest,
         timeout: Duration,
     ) -> Result<MemberReply, client::Error> {
-        let client = self.client(&member.peer_url).map_err(not_sent)?;
+        let client = self
+            .clients
+            .get(&member.peer_url)
+            .ok_or_else(|| not_sent("its peer_url is invalid"))?;
         let call =
             client.call(Method::POST, Path::encoded(RPC_PATH)).json(request).timeout(timeout);
         call.repeat(Repeat::Unsafe).send().await?.json()
-    }
-
-    fn client(&self, peer_url: &str) -> Result<Client, String> {
-        let mut clients = self.clients.lock();
-        if let Some(client) = clients.get(peer_url) {
-            return Ok(client.clone());
-        }
-        let mut config = Config { trust: Arc::clone(&self.trust), ..Config::default() };
-        // Disable the breaker: a member has no substitute, and may be needed as soon as it is back.
-        config.breaker.consecutive_failures = u32::MAX;
-        config.breaker.min_volume = u32::MAX;
-        let client =
-            http_client(config, peer_url, "invalid peer_url").map_err(|error| error.to_string())?;
-        let roster = self.roster();
-        clients.retain(|url, _| roster.contacts().any(|contact| contact.peer_url == *url));
-        clients.insert(peer_url.to_owned(), client.clone());
-        Ok(client)
     }
 
     /// Like [`Self::multicast`], to the other voters.

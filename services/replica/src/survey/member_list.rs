@@ -38,7 +38,10 @@ impl Survey {
             let name = self.shared.members.name(*id);
             let Some(peer) = peers.iter().find(|peer| peer.name == name) else { continue };
             match &peer.reply {
-                Reply::Report(report) if could_vote(own, report) => eligible.push(*id),
+                Reply::Report(report) if could_vote(own, report) => {
+self.correct_client_url(report);
+eligible.push(*id);
+}
                 Reply::Unreachable(_) => warnings.push(format!(
                     "learner `{name}` is not connected, or does not respond at {}; start it, or run \
                      `quartet replica member remove {name}`",

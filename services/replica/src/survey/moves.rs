@@ -61,6 +61,23 @@ impl Survey {
         }
     }
 
+    /// Adopts the client URL that a learner has in its own configuration. The listed one may be a wrong
+    /// default, which would go unnoticed until the member becomes the primary.
+    pub(super) fn correct_client_url(&self, learner: &Report) {
+        let membership = &self.shared.members.membership;
+        let process = &learner.profile.process;
+        let is_same =
+            |own: &str, listed: &str| own.trim_end_matches('/').eq_ignore_ascii_case(listed);
+        if let Some(entry) = membership.roster().find(&learner.node)
+            && let Some(url) = &process.url
+            && is_same(&process.peer_url, &entry.peer_url)
+            && !is_same(url, &entry.url)
+        {
+            let url = url.trim_end_matches('/').to_owned();
+            membership.record_move(Member { url, ..Member::from(entry) });
+        }
+    }
+
     /// Adopts this node's own addresses once another member has found it there. A primary then logs them.
     pub(super) fn record_own_move(&self, report: &Report) {
         let members = &self.shared.members;

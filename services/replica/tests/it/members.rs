@@ -205,6 +205,19 @@ async fn member_that_starts_at_new_address_takes_part_in_next_election() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_client_url_is_corrected_before_member_votes() {
+    let mut cluster = Cluster::start(1, |_| ()).await;
+    let node = cluster.prepare_joiner(&[0]).await;
+    let wrong = Relay::start(None).await;
+    let member =
+        json!({ "name": name(node), "url": wrong.url, "peer_url": cluster.peer[node].url });
+    until_status(add_request(&cluster, 0, node).json(&member), 201).await;
+    cluster.run(node).await;
+    await_vote(&cluster, node).await;
+    assert_eq!(list(&cluster, 0).await["members"][1]["url"], cluster.public[node].url);
+}
+
 #[tokio::test]
 async fn primary_is_removed_under_writes() {
     let (cluster, old) = Cluster::elected(3).await;
