@@ -15,6 +15,7 @@ pub const PIECE_BYTES: usize = 1 << 20;
 
 /// What a service has learned in a first replay, and needs for a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ReplayPlan {
     /// The replay needs only the reusable parts whose names have one of these prefixes.
     pub part_prefixes: Vec<String>,
@@ -24,6 +25,7 @@ pub struct ReplayPlan {
 
 /// A further item of an extract.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Detail {
     /// The extract is incomplete. The command starts a new one, with this plan after its part.
     ReplayAgain(ReplayPlan),
@@ -43,6 +45,7 @@ pub enum Detail {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ExactTopic {
     pub partitions: u32,
     pub replicas: u8,
@@ -50,8 +53,15 @@ pub struct ExactTopic {
     pub settings: Bytes,
 }
 
+impl ExactTopic {
+    pub const fn new(partitions: u32, replicas: u8, settings: Bytes) -> Self {
+        Self { partitions, replicas, settings }
+    }
+}
+
 /// The properties of a queue that only the SQS API sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct SqsMetadata {
     /// The tags and attributes as JSON, or empty.
     pub notes: String,
@@ -62,21 +72,36 @@ pub struct SqsMetadata {
 
 /// Messages that a subscription has settled after its first unsettled one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct SettledMessages {
     pub subscription: String,
     pub partition: u32,
     pub offsets: Vec<u64>,
 }
 
+impl SettledMessages {
+    pub const fn new(subscription: String, partition: u32, offsets: Vec<u64>) -> Self {
+        Self { subscription, partition, offsets }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct GroupOffset {
     pub partition: u32,
     pub offset: u64,
     pub metadata: String,
 }
 
+impl GroupOffset {
+    pub const fn new(partition: u32, offset: u64, metadata: String) -> Self {
+        Self { partition, offset, metadata }
+    }
+}
+
 /// A request to the import route of a topic. It is safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum TopicImport {
     /// Creates the topic unless it exists.
     Create(ExactTopic),
@@ -88,6 +113,7 @@ pub enum TopicImport {
 
 /// A request to the import route of a queue. It is safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum QueueImport {
     SetSqs(SqsMetadata),
     /// Fails with `409 conflict` if the queue has other tags or attributes. It changes nothing.
@@ -96,6 +122,7 @@ pub enum QueueImport {
 
 /// A step in the import of a value or an element that exceeds the body of one request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum LargeKeyStep {
     /// Stores a piece of an encoded request, which no client sees. An abandoned piece expires.
     Piece { upload: String, number: usize, data: Bytes },

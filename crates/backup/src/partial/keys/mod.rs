@@ -239,9 +239,12 @@ impl<'a> Pass<'a> {
         }
         if self.omitted_flags > 0 {
             self.report.warnings.push(format!(
-                "the Consul flags of {} are omitted; they need a target below {}, and a token that may \
-                 read and write {}",
-count(self.omitted_flags, "key"), consul::VALUE_PREFIX, consul::ATTRIBUTES_PREFIX));
+                "the Consul flags of {} are omitted; they need a target below {}, and a token \
+                 that may read and write {}",
+                count(self.omitted_flags, "key"),
+                consul::VALUE_PREFIX,
+                consul::ATTRIBUTES_PREFIX
+            ));
         }
         if self.overtaken > 0 {
             let keys = count(self.overtaken, "key");

@@ -154,7 +154,7 @@ impl Consumers {
         let mut offsets = Vec::new();
         for (partition, offset) in self.offsets(&Consumer::Group(group.to_owned()), partitions) {
             if let Some(metadata) = by_partition.get(&partition).cloned() {
-                offsets.push(GroupOffset { partition, offset, metadata });
+                offsets.push(GroupOffset::new(partition, offset, metadata));
             }
         }
         let request =

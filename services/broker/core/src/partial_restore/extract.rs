@@ -328,8 +328,7 @@ async fn subscriptions(
                  {partition} ({redriven}) are not delivered again"
             )))?;
         }
-        let pending =
-            SettledMessages { subscription: name.to_string(), partition, offsets: Vec::new() };
+        let pending = SettledMessages::new(name.to_string(), partition, Vec::new());
         subscriptions.push(SettledWriter { state, pending });
     }
     Ok(subscriptions)

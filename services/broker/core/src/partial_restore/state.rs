@@ -29,19 +29,16 @@ const RESTORED_GENERATION: u32 = 1;
 
 pub fn exact_topic(topic: &TopicHandle) -> ExactTopic {
     let settings = postcard::to_stdvec(&(topic.key_hash, &topic.settings));
-    ExactTopic {
-        partitions: topic.partition_count(),
-        replicas: topic.entry.replicas,
-        settings: settings.expect("encoding settings into a Vec cannot fail").into(),
-    }
+    let settings = settings.expect("encoding settings into a Vec cannot fail");
+    ExactTopic::new(topic.partition_count(), topic.entry.replicas, settings.into())
 }
 
 pub fn sqs_metadata(queue: &QueueHandle) -> SqsMetadata {
-    SqsMetadata {
-        notes: queue.entry.notes.to_string(),
-        drops_expired: queue.entry.config.drop_expired,
-        has_zero_ack_deadline: queue.entry.config.policy.ack_timeout_ms == 0,
-    }
+    let mut metadata = SqsMetadata::default();
+    metadata.notes = queue.entry.notes.to_string();
+    metadata.drops_expired = queue.entry.config.drop_expired;
+    metadata.has_zero_ack_deadline = queue.entry.config.policy.ack_timeout_ms == 0;
+    metadata
 }
 
 fn invalid(detail: impl std::fmt::Display) -> Problem {
@@ -64,6 +61,7 @@ pub async fn into_topic(broker: &Broker, name: &Name, request: TopicImport) -> R
             let topic = directory.topic(name)?;
             settle(broker, &topic, settled).await
         }
+        _ => Err(invalid("unknown import request")),
     }
 }
 
@@ -102,7 +100,7 @@ async fn commit(
     offsets: Vec<GroupOffset>,
 ) -> Result<(), Problem> {
     let mut commits = Vec::new();
-    for GroupOffset { partition, offset, metadata } in offsets {
+    for GroupOffset { partition, offset, metadata, .. } in offsets {
         topic.partition(partition)?;
         let mut committed = Committed::default();
         committed.offset = i64::try_from(offset).map_err(invalid)?;
@@ -147,6 +145,7 @@ pub async fn into_queue(broker: &Broker, name: &Name, request: QueueImport) -> R
             let directory = broker.node.current_directory().await.map_err(MessageError::from)?;
             compare_sqs(&metadata.notes, &directory.queue(name)?.entry.notes)
         }
+        _ => Err(invalid("unknown import request")),
     }
 }
 
