@@ -15,6 +15,9 @@ use crate::config::{Member, Settings};
 use crate::membership::Membership;
 use crate::node_clients::NodeClients;
 
+/// Holds a page of keys that has the largest Redis string in base64.
+const MAX_REPLY_BYTES: usize = 1 << 30;
+
 /// End-to-end headers, which determine the meaning of a request. The others apply to one hop: with
 /// a browser's `User-Agent`, the next node would check the member's host name against
 /// `browser.hosts`.
@@ -90,6 +93,7 @@ impl Forwarder {
     ) -> Self {
         let mut config = Config { trust: Arc::clone(trust), ..Config::default() };
         config.retry.retries_max = retries;
+        config.max_reply_bytes = MAX_REPLY_BYTES;
         Self { node: node.to_owned(), members, clients: NodeClients::new(config) }
     }
 

@@ -27,6 +27,10 @@ pub(crate) struct Write {
 }
 
 impl Write {
+    pub(crate) fn may_span_entries(&self) -> bool {
+        matches!(&self.action, Action::Run(procedure) if procedure.may_span_entries())
+    }
+
     pub(crate) fn placement(&self) -> Placement {
         match &self.action {
             Action::Apply(_) | Action::Delete(..) => Placement::OwnEntry,
@@ -109,8 +113,13 @@ pub(crate) trait Procedure: fmt::Debug + Send + Sync {
         Placement::OwnEntry
     }
 
-    /// Computes the effects. It blocks the driver, and they must fit in one log entry. It must fail if a
-    /// read fails. After a miss, the driver runs it again.
+    /// Returns whether its effects may exceed one log entry. It then runs at the end of a pause.
+    fn may_span_entries(&self) -> bool {
+        false
+    }
+
+    /// Computes the effects. It blocks the driver, and by default they must fit in one log entry. It must
+    /// fail if a read fails. After a miss, the driver runs it again.
     fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError>;
 }
 

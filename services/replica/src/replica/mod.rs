@@ -162,7 +162,11 @@ impl ReplicaHandle {
         }
         let ack = write.ack;
         let (responder, pending) = WriteResponder::new();
-        self.submit(Proposal::Write(write, responder))?;
+        if write.may_span_entries() {
+            Box::pin(self.submit_spanning(Proposal::Write(write, responder))).await?;
+        } else {
+            self.submit(Proposal::Write(write, responder))?;
+        }
         if self.traces_followers() {
             // Boxed, to keep the future of an unrecorded write small.
             return Box::pin(self.traced_outcome(pending, ack, deadline)).await;

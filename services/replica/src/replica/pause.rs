@@ -8,6 +8,12 @@ use crate::driver::{PausedWrites, Proposal};
 use crate::write::WriteError;
 
 impl ReplicaHandle {
+    /// Submits a proposal that may span log entries, and so must end a pause.
+    pub(super) async fn submit_spanning(&self, proposal: Proposal) -> Result<(), WriteError> {
+        let resume = self.pause_writes().await?.resume;
+        resume.send(proposal).map_err(|_| WriteError::Overloaded)
+    }
+
     /// Waits for a pause, behind any earlier long writes.
     pub(crate) async fn pause_writes(&self) -> Result<PausedWrites, WriteError> {
         let (request, mut granted) = oneshot::channel();

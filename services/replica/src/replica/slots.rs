@@ -230,11 +230,8 @@ impl ReplicaHandle {
         command: SlotCommand,
         deadline: Instant,
     ) -> Result<Position, WriteError> {
-        let resume = self.pause_writes().await?.resume;
         let (responder, pending) = WriteResponder::new();
-        resume
-            .send(Proposal::Slots(Box::new(command), responder))
-            .map_err(|_| WriteError::Overloaded)?;
+        self.submit_spanning(Proposal::Slots(Box::new(command), responder)).await?;
         Self::slot_command_outcome(pending, deadline).await
     }
 

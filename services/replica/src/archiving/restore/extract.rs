@@ -5,11 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use archive::extract::{BATCH_BYTES, BATCH_LEN, ExtractWriter, Item, KeyRecord};
+use archive::partial::{Detail, ReplayPlan};
 use bytes::Bytes;
 use redis::elements::{CollectionId, is_header};
 use replication::command::{Record, Space};
 use replication::slots::{Slot, SlotSet};
 
+use super::key_filter::KeyFilter;
 use super::{ArchiveError, Result};
 use crate::store::elements::CollectionRecords;
 use crate::store::engine::{Records, Snapshot};
@@ -19,6 +21,7 @@ pub(super) struct GroupState {
     pub(super) snapshot: Arc<dyn Snapshot>,
     /// The group can also have copies of other slots, which were moving.
     pub(super) owned: SlotSet,
+    pub(super) filter: KeyFilter,
 }
 
 /// The remaining keys of one group.
@@ -53,6 +56,7 @@ pub(super) fn extract(groups: &[GroupState], path: &Path, time_ms: u64) -> Resul
         source.advance()?;
         sources.push(source);
     }
+    let mut plan = ReplayPlan::default();
     loop {
         let remaining = sources.iter_mut().filter(|source| source.next.is_some());
         let first = remaining.min_by_key(|source| source.next.as_ref().map(|(key, _)| key.clone()));
@@ -60,8 +64,16 @@ pub(super) fn extract(groups: &[GroupState], path: &Path, time_ms: u64) -> Resul
         if let Some((key, record)) = source.advance()?
             && record.is_live(time_ms)
         {
-            write_key(&mut writer, &*source.group.snapshot, &key, record)?;
+            match CollectionId::of_header(&record) {
+                Some(id) if !source.group.filter.follows(id) => {
+                    plan.collections.push(id.counter_value())
+                }
+                _ => write_key(&mut writer, &*source.group.snapshot, &key, record)?,
+            }
         }
+    }
+    if !plan.collections.is_empty() {
+        writer.write(&Item::Detail(Detail::ReplayAgain(plan))).map_err(ArchiveError::Extract)?;
     }
     writer.finish(time_ms).map_err(ArchiveError::Extract)
 }

@@ -8,6 +8,7 @@ use replication::slots::{Slot, Table};
 use replication::{Head, Position};
 
 use super::engine::GroupEngine;
+use super::key_filter::KeyFilter;
 use super::slots::SlotCopies;
 use super::{ArchiveError, Result};
 use crate::archiving::format::{ArchivedEntry, Content};
@@ -37,6 +38,8 @@ pub(super) struct GroupReplay {
     pub(super) name: String,
     /// `None` for a group that `--group` excludes. Its slots still matter.
     pub(super) engine: Option<GroupEngine>,
+    /// `None` unless the replay is for an extract.
+    pub(super) filter: Option<KeyFilter>,
     /// `None` unless the store is sharded.
     pub(super) slots: Option<SlotCopies>,
     pub(super) applied: Applied,
@@ -61,6 +64,9 @@ impl GroupReplay {
                     record.value = value.into();
                 }
                 self.phase = Phase::Loading(count + records.len() as u64);
+                if let Some(filter) = &mut self.filter {
+                    filter.retain_records(&mut records);
+                }
                 for (_, record) in &mut records {
                     convert_expiry(record, skew);
                 }
@@ -158,15 +164,21 @@ impl GroupReplay {
     fn change_table(&mut self, record: Option<&Record>, batch: &mut Vec<Mutation>) -> Result<()> {
         let (Some(slots), Some(record)) = (&mut self.slots, record) else { return Ok(()) };
         let obsolete = slots.advance(Table::decode(&record.value)?);
-        if let Some(engine) = self.engine.as_ref().filter(|_| !obsolete.is_empty()) {
-            self.flush(batch)?;
+        if obsolete.is_empty() {
+            return Ok(());
+        }
+        self.flush(batch)?;
+        if let Some(engine) = &self.engine {
             engine.delete_slots(&obsolete)?;
         }
         Ok(())
     }
 
-    fn flush(&self, batch: &mut Vec<Mutation>) -> Result<()> {
-        let mutations = std::mem::take(batch);
+    fn flush(&mut self, batch: &mut Vec<Mutation>) -> Result<()> {
+        let mut mutations = std::mem::take(batch);
+        if let Some(filter) = &mut self.filter {
+            filter.retain_mutations(&mut mutations);
+        }
         Ok(self
             .engine
             .as_ref()

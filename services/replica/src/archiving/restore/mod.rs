@@ -3,6 +3,7 @@
 mod engine;
 mod extract;
 mod group;
+mod key_filter;
 mod slots;
 
 use std::io::Read;
@@ -18,6 +19,7 @@ use replication::slots::{Claim, InvalidTable, SlotSet, Table};
 use self::engine::GroupEngine;
 use self::extract::GroupState;
 use self::group::{GroupReplay, Limit, Phase};
+use self::key_filter::KeyFilter;
 use self::slots::SlotCopies;
 use super::SERVICE;
 use super::format::{Content, Cursor, GroupCursor, GroupData, PART};
@@ -170,11 +172,14 @@ impl StoreReplay<'_> {
             let dir = group_dir(self.staging, has_own_dir.then_some(&name))?;
             engine = Some(GroupEngine::create(dir, &name)?);
         }
+        let filter = self.options.replay.extract.as_deref().map(KeyFilter::of_extract);
+        let filter = filter.transpose().map_err(ArchiveError::Extract)?;
         let phase = Phase::Loading(0);
         let parts = LeadingParts::default();
         self.groups.push(GroupReplay {
             name,
             engine,
+            filter,
             slots,
             applied,
             phase,
@@ -236,8 +241,8 @@ impl StoreReplay<'_> {
         let mut states = Vec::new();
         for group in &self.groups {
             let owned = claims.next().map_or(SlotSet::ALL, |claim| claim.slots);
-            if let Some(engine) = &group.engine {
-                states.push(GroupState { snapshot: engine.snapshot()?, owned });
+            if let (Some(engine), Some(filter)) = (&group.engine, group.filter.clone()) {
+                states.push(GroupState { snapshot: engine.snapshot()?, owned, filter });
             }
         }
         Ok(states)

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use api::problem::Code;
 use api::replica::{AckLevel, MAX_NAME_BYTES, Written};
-use archive::extract::{BATCH_LEN, KeyImport};
+use archive::extract::KeyImport;
+use archive::partial::LargeKeyStep;
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
@@ -12,21 +13,17 @@ use chassis::extract::Body;
 use chassis::problem::Problem;
 use http::HeaderValue;
 use http::request::Parts;
-use redis::elements::{CollectionId, is_header};
+use redis::elements::is_header;
 use replication::command::{Record, Space};
 
 use super::write::{WriteCall, execute, idempotent_request, single_key_write};
-use crate::archiving::import::{Import, NO_UPLOAD, stored_record};
+use crate::archiving::import::{Import, MALFORMED, NO_UPLOAD, stored_record};
 use crate::handlers::Result;
 use crate::handlers::archive::ArchiveFrames;
 use crate::handlers::input::{self, Call, Key};
 use crate::handlers::openapi::{ConditionProblem, WriteHeaders, WriteProblems};
 use crate::replica::ReplicaHandle;
 use crate::write::Action;
-
-/// No subkey is that long. The engine panics at a key of 64 KiB.
-const MAX_SUBKEY_BYTES: usize = 4096;
-const MAX_UPLOAD_ID_BYTES: usize = 64;
 
 /// Import a key of an archive
 ///
@@ -52,7 +49,8 @@ pub(crate) async fn import(
     let request: KeyImport = archive::read(&mut &body[..]).map_err(|_undecodable| malformed())?;
     let (KeyImport::Compare { record, .. }
     | KeyImport::Stage { record, .. }
-    | KeyImport::Put { record, .. }) = &request
+    | KeyImport::Put { record, .. }
+    | KeyImport::Large { record, .. }) = &request
     else {
         return Err(malformed());
     };
@@ -60,13 +58,12 @@ pub(crate) async fn import(
     let skew = replica.shared.time.skew();
     let expires_at_ms = record.expires_at_ms.map(|at| skew.to_service(at));
     let record = Record { expires_at_ms, ..stored_record(record) };
-    check(&request, &record)?;
-    if is_header(&record) && !matches!(request, KeyImport::Compare { .. }) {
-        check_collection_support(&replica)?;
-    }
+    let import = Import { key: Space::User.key(&key.0), record, request };
+    check(&import)?;
+    check_support(&replica, &import)?;
 
     let retry = idempotent_request(&parts, &[b"import", &body])?;
-    let action = Action::Run(Arc::new(Import { key: Space::User.key(&key.0), record, request }));
+    let action = Action::Run(Arc::new(import));
     let ack = AckLevel::Quorum;
     let write = single_key_write(&parts, ack, &key, action, retry)?;
     let call = Call::new(&replica, &parts);
@@ -77,29 +74,37 @@ fn malformed() -> Problem {
     input::invalid("the body is not a request of `quartet backup restore-into`")
 }
 
-fn check(request: &KeyImport, record: &Record) -> Result<()> {
+fn check(import: &Import) -> Result<()> {
+    let record = &import.record;
     input::check_value(&record.value)?;
     let content_type = record.content_type.as_deref().unwrap_or_default();
-    let mut is_valid = content_type.len() <= MAX_NAME_BYTES;
-    if is_header(record) {
-        is_valid &= CollectionId::FIRST.assign_to(&record.value).is_some();
-    } else {
+    let mut is_valid = content_type.len() <= MAX_NAME_BYTES && import.is_valid();
+    if !is_header(record) {
         input::check_content_type(content_type)?;
         is_valid &= HeaderValue::from_str(content_type).is_ok();
     }
-    if let KeyImport::Compare { elements, .. } | KeyImport::Stage { elements, .. } = request {
-        is_valid &= elements.len() <= BATCH_LEN;
-        is_valid &= elements.iter().all(|(key, _)| (1..=MAX_SUBKEY_BYTES).contains(&key.len()));
-    }
-    let has_id = CollectionId::of_header(record).is_some();
-    is_valid &= match request {
-        KeyImport::Stage { upload, .. } | KeyImport::Put { upload: Some(upload), .. } => {
-            has_id && upload.len() <= MAX_UPLOAD_ID_BYTES
-        }
-        KeyImport::Put { upload: None, .. } => !has_id,
-        _ => true,
-    };
     if is_valid { Ok(()) } else { Err(malformed()) }
+}
+
+/// Fails if the group cannot store what the request writes.
+fn check_support(replica: &ReplicaHandle, import: &Import) -> Result<()> {
+    let budget = replica.shared.config.base.limits.max_buffered_bytes;
+    match &import.request {
+        KeyImport::Compare { .. }
+        | KeyImport::Large { step: LargeKeyStep::CompareElement { .. }, .. } => Ok(()),
+        KeyImport::Large { .. } if !replica.shared.features.allows_parts() => {
+            let detail = "cannot import a value above 4 MiB: a node runs 0.3.0; upgrade it";
+            Err(Problem::new(Code::Conflict, detail))
+        }
+        KeyImport::Large { step: LargeKeyStep::Execute { bytes, .. }, .. }
+            if *bytes as u64 > budget =>
+        {
+            let detail = format!("cannot import {bytes} bytes; raise limits.max_buffered_bytes");
+            Err(Problem::new(Code::TooLarge, detail).with("max_bytes", budget))
+        }
+        _ if is_header(&import.record) => check_collection_support(replica),
+        _ => Ok(()),
+    }
 }
 
 fn check_collection_support(replica: &ReplicaHandle) -> Result<()> {
@@ -115,8 +120,11 @@ fn check_collection_support(replica: &ReplicaHandle) -> Result<()> {
 }
 
 fn render(_: Written, reply: &[u8]) -> Result<Bytes> {
+    if reply == MALFORMED {
+        return Err(malformed());
+    }
     if reply == NO_UPLOAD {
-        let detail = "the upload of the collection has expired or was evicted; restore it again";
+        let detail = "the upload of the key has expired or was evicted; restore it again";
         return Err(Problem::new(Code::Conflict, detail));
     }
     Ok(Bytes::copy_from_slice(reply))
