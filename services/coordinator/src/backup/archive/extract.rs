@@ -36,7 +36,9 @@ pub(crate) fn extract(Replayed { store, time_ms }: &Replayed, path: &Path) -> io
         writer.write(&Item::Key(record))?;
     }
     if locks > 0 {
-        writer.write(&Item::Warning(format!("the locks of Consul sessions ({locks}) are not restored; clients must acquire them again")))?;
+        writer.write(&Item::Warning(format!(
+            "the locks of Consul sessions ({locks}) are not restored"
+        )))?;
     }
     writer.finish(*time_ms)
 }
