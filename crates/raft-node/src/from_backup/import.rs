@@ -65,7 +65,7 @@ impl Importer {
         encode: impl FnOnce(&mut dyn IoWrite) -> io::Result<()>,
     ) -> Result<(), ImportError> {
         let term = self.term;
-        self.snapshots.save_with(group, (index, term), |file| {
+        self.snapshots.save_unsynced(group, index, term, |file| {
             SnapshotFile::write_header(members, file)?;
             encode(file)
         })?;
@@ -160,10 +160,11 @@ impl Importer {
     ///
     /// Fails if the WAL cannot be written.
     pub async fn finish(self) -> Result<(), ImportError> {
+        self.snapshots.sync_all()?;
         self.sync().await
     }
 
-    /// Waits until everything is durable and can be read back.
+    /// Waits until the logs are durable and can be read back.
     ///
     /// This item is internal to Quartet.
     #[doc(hidden)]

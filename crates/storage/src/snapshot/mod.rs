@@ -7,6 +7,7 @@
 //! **Invariant:** [`SnapshotStore::load`] returns exactly the saved bytes, or an error that names
 //! the file. A corrupt snapshot is never treated as missing.
 
+mod bulk;
 mod partial;
 mod scrub;
 mod staged;
@@ -175,13 +176,10 @@ impl SnapshotStore {
         encode: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<u64, SnapshotError> {
         let file = self.file_system.create(path).map_err(io_error("create", path))?;
-        let mut body = BodyWriter::new(&*file);
-        let written = encode(&mut body).and_then(|()| body.flush());
-        written.map_err(io_error("write", path))?;
-        let header = Header { group, index, term, len: body.written, crc: body.crc };
-        file.write_at(&header.encode(), 0).map_err(io_error("write", path))?;
+        let len =
+            write_file(&*file, group, index, term, encode).map_err(io_error("write", path))?;
         file.sync_data().map_err(io_error("sync", path))?;
-        Ok(header.len)
+        Ok(len)
     }
 
     /// Size of the snapshots that are being written to `dir` on the real file system.
@@ -248,6 +246,22 @@ impl SnapshotStore {
     pub fn path(&self, group: GroupId) -> PathBuf {
         self.dir.join(format!("{:016x}{SUFFIX}", group.0))
     }
+}
+
+/// Writes the body and then the header. Returns the length of the body.
+fn write_file(
+    file: &dyn File,
+    group: GroupId,
+    index: Index,
+    term: Term,
+    encode: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<u64> {
+    let mut body = BodyWriter::new(file);
+    encode(&mut body)?;
+    body.flush()?;
+    let header = Header { group, index, term, len: body.written, crc: body.crc };
+    file.write_at(&header.encode(), 0)?;
+    Ok(header.len)
 }
 
 fn io_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> SnapshotError {
