@@ -20,6 +20,7 @@ pub(crate) const TAG: EntryTag = EntryTag { tag: 100, version: VERSION };
 
 /// The activities that are suspended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Suspension {
     /// Retention limits, compaction and all expiry that deletes data.
     pub retention: bool,

@@ -90,7 +90,7 @@ pub use error::{
 };
 /// This item is internal to Quartet.
 #[doc(hidden)]
-pub use from_backup::{CompleteShares, ImportedGroup, ShareCompletion};
+pub use from_backup::{CompleteShares, ShareCompletion};
 pub use from_backup::{
     ImportError, Importer, PrepareSnapshot, StagedRestore, assign_timed_id, read_restored,
     restore_standalone, stage_restore, time_of_id,

@@ -9,7 +9,7 @@ use messaging::ids::Epoch;
 use messaging::partition::{Partition, PartitionCommand};
 use messaging::queue::{Outgoing, Queue, QueueCommand};
 use messaging::stream::Streams;
-use messaging::suspension::{Suspension, SuspensionChange};
+use messaging::suspension::SuspensionChange;
 
 const LATE_MS: u64 = 1_000_000;
 
@@ -38,7 +38,8 @@ fn entry_and_snapshots_have_stable_encodings() {
     assert_eq!(catalog.snapshot()(), expected);
     let mut restored = Catalog::default();
     restored.restore(&expected).unwrap();
-    assert_eq!(restored.suspension(), Suspension { retention: true, webhooks: false });
+    assert!(restored.suspension().retention);
+    assert!(!restored.suspension().webhooks);
 
     let mut streams = Streams::default();
     let expected = [&[100], &streams.snapshot()()[..]].concat();

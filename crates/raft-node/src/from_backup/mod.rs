@@ -27,7 +27,7 @@ use crate::identity::{self, Identity};
 use crate::membership::MemberInfo;
 pub use import::Importer;
 pub(crate) use import::submit;
-pub use share::{CompleteShares, ImportedGroup, ShareCompletion};
+pub use share::{CompleteShares, ShareCompletion};
 pub use timed_id::{assign_timed_id, time_of_id};
 
 /// The position of an initial snapshot: the first entry of the first term.

@@ -20,31 +20,34 @@ pub type CompleteShares = fn(&[u8], &Membership) -> Option<ShareCompletion>;
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct ShareCompletion {
-    /// The state of the group that all nodes are members of.
-    pub snapshot: Bytes,
-    /// The term of the appended entries. It must exceed that of the imported ones.
-    pub term: Term,
-    /// The commands that each imported group applies before it accepts a write.
-    pub commands: Vec<Bytes>,
+    pub(crate) snapshot: Bytes,
+    term: Term,
+    commands: Vec<Bytes>,
     /// The imported groups of all members.
-    pub groups: Vec<ImportedGroup>,
+    pub(crate) groups: Vec<ImportedGroup>,
 }
 
 /// A group that each of its members has imported.
-///
-/// This item is internal to Quartet.
-#[doc(hidden)]
 #[derive(Debug)]
-pub struct ImportedGroup {
-    /// The group.
-    pub id: GroupId,
-    /// The index of the last imported entry.
-    pub last: Index,
-    /// The actual members.
-    pub members: Membership,
+pub(crate) struct ImportedGroup {
+    pub(crate) id: GroupId,
+    pub(crate) last: Index,
+    pub(crate) members: Membership,
 }
 
 impl ShareCompletion {
+    /// `snapshot` is the state of the group that all nodes are members of. Each imported group gets
+    /// `commands` in `term`, which must exceed the term of its imported entries.
+    #[must_use]
+    pub const fn new(snapshot: Bytes, term: Term, commands: Vec<Bytes>) -> Self {
+        Self { snapshot, term, commands, groups: Vec::new() }
+    }
+
+    /// Adds a group with the index of its last imported entry, and its actual members.
+    pub fn add_group(&mut self, id: GroupId, last: Index, members: Membership) {
+        self.groups.push(ImportedGroup { id, last, members });
+    }
+
     /// Returns the writes that complete a log which ends at `stored`. An interrupted start may have
     /// appended some of the entries.
     pub(crate) fn writes(&self, imported: &ImportedGroup, stored: Index) -> Vec<Write> {

@@ -12,7 +12,7 @@ use messaging::catalog::Catalog;
 use messaging::ids::Millis;
 use messaging::skip::SkipIds;
 use messaging::suspension::{Suspension, SuspensionChange};
-use raft_node::{ImportedGroup, MemberInfo, ShareCompletion};
+use raft_node::{MemberInfo, ShareCompletion};
 use serde::{Deserialize, Serialize};
 
 /// Starts an encoded seed. The digit is the format version.
@@ -64,22 +64,14 @@ pub(super) fn complete(seed: &[u8], members: &Membership) -> Option<ShareComplet
     let mut staged = Catalog::default();
     staged.restore(&seed.catalog).ok()?;
     let catalog = staged.with_members(&nodes, skew.to_service(now), now - seed.backup_ms)?;
-    let mut groups = Vec::new();
+    let commands = first_commands(catalog.suspension(), skew, now);
+    // Ack ids name the term of their delivery. No earlier cluster has reached this one.
+    let mut completion = ShareCompletion::new(catalog.snapshot()().into(), Term(now), commands);
     for (id, last) in seed.last_indexes {
         let voters = catalog.groups().get(&id)?.nodes().collect();
-        groups.push(ImportedGroup {
-            id,
-            last,
-            members: Membership { voters, ..Membership::default() },
-        });
+        completion.add_group(id, last, Membership { voters, ..Membership::default() });
     }
-    Some(ShareCompletion {
-        snapshot: catalog.snapshot()().into(),
-        // Ack ids name the term of their delivery. No earlier cluster has reached this one.
-        term: Term(now),
-        commands: first_commands(catalog.suspension(), skew, now),
-        groups,
-    })
+    Some(completion)
 }
 
 /// Returns the median of the times at which the members were restored, which one wrong clock cannot move

@@ -60,7 +60,7 @@ pub(crate) fn observe(context: &Context<Settings>, node: Arc<Node>) {
         let mut reported = Suspension::default();
         loop {
             let current = directory.borrow_and_update().suspension;
-            let Suspension { retention, webhooks } = current;
+            let Suspension { retention, webhooks, .. } = current;
             retention_gauge.set_count(retention.into());
             webhooks_gauge.set_count(webhooks.into());
             if current != reported {
