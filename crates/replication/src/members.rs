@@ -21,6 +21,7 @@ const FORMAT: u8 = 1;
 
 /// One node of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ListedMember {
     /// The node's name.
     pub name: String,
@@ -34,8 +35,23 @@ pub struct ListedMember {
     pub since: Index,
 }
 
+impl ListedMember {
+    /// Returns a configured voter.
+    #[must_use]
+    pub const fn voter(name: String, url: String, peer_url: String) -> Self {
+        Self { name, url, peer_url, is_learner: false, since: Index::ZERO }
+    }
+
+    /// Returns this node as a learner that the entry at `since` adds.
+    #[must_use]
+    pub fn into_learner(self, since: Index) -> Self {
+        Self { is_learner: true, since, ..self }
+    }
+}
+
 /// One version of a group's members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MemberList {
     /// The number of changes. Version 0 is the configured list, which is in no log.
     pub version: u64,
@@ -44,6 +60,18 @@ pub struct MemberList {
 }
 
 impl MemberList {
+    /// Returns version 0.
+    #[must_use]
+    pub const fn configured(members: Vec<ListedMember>) -> Self {
+        Self { version: 0, members }
+    }
+
+    /// Returns the next version, with the same members.
+    #[must_use]
+    pub fn into_next(self) -> Self {
+        Self { version: self.version + 1, ..self }
+    }
+
     /// Returns the member with this name.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<&ListedMember> {

@@ -19,7 +19,7 @@ pub(crate) struct Members {
 
 impl Members {
     pub(crate) fn new(nodes: usize, voters: usize) -> Self {
-        let configured = MemberList { version: 0, members: (0..voters).map(voter).collect() };
+        let configured = MemberList::configured((0..voters).map(voter).collect());
         Self { configured, are_changing: voters < nodes, voters: (0..voters).collect() }
     }
 
@@ -29,7 +29,7 @@ impl Members {
 }
 
 fn voter(node: usize) -> ListedMember {
-    ListedMember { name: node.to_string(), ..ListedMember::default() }
+    ListedMember::voter(node.to_string(), String::new(), String::new())
 }
 
 fn node_of(member: &ListedMember) -> usize {
@@ -104,7 +104,7 @@ impl Cluster {
 
     fn add_learner(&mut self, primary: usize, node: usize) {
         if !self.lists_member(primary, node) {
-            let learner = ListedMember { is_learner: true, ..voter(node) };
+            let learner = voter(node).into_learner(self.nodes[primary].head().index().next());
             let list = self.list(primary).with(learner);
             self.log_list(primary, &list);
         }

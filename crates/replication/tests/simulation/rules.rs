@@ -127,7 +127,7 @@ fn change_waits_for_commit_of_epoch_and_of_previous_change() {
     assert!(!lists.may_change(&primary));
     connect(&mut primary, MemberId(0), Index(1));
     assert!(lists.may_change(&primary));
-    lists.append(Index(2), MemberList { version: 1, members: Vec::new() });
+    lists.append(Index(2), MemberList::default().into_next());
     assert!(!lists.may_change(&primary));
     lists.commit(Index(2));
     assert!(lists.may_change(&primary));

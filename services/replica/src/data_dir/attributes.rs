@@ -12,7 +12,7 @@ use erased::InsertEach as _;
 use replication::members::MemberList;
 use storage::data_dir::Manifest;
 
-use super::DataDir;
+use super::{DataDir, DirectoryError};
 use crate::config::{MEMBER_LIST_ATTRIBUTE, Replication};
 use crate::features::MemberLevels;
 use crate::membership::Addresses;
@@ -35,6 +35,8 @@ const FORCED: &str = "forced";
 const REPLACES: &str = "replaces";
 /// The member that reported that this directory's history has been replaced.
 const FENCED_BY: &str = "fenced_by";
+/// The member whose group has this node as a voter, although this directory has started another history.
+const LISTED_BY: &str = "listed_by";
 /// The last known feature level of the other members, as a JSON object.
 const MEMBER_LEVELS: &str = "member_levels";
 /// The [`Addresses`] of the members, as a JSON object.
@@ -196,8 +198,19 @@ impl DataDir {
         self.fenced(member).to_string()
     }
 
+    /// Records that the node belongs to the group of `member`. Returns the reason to stop.
+    pub(crate) fn mark_listed_by(&mut self, member: String) -> String {
+        self.set(LISTED_BY, member.clone());
+        DirectoryError::LostMembers { dir: self.path.clone(), member }.to_string()
+    }
+
+    pub(super) fn listed_by(&self) -> Option<String> {
+        self.get(LISTED_BY).map(str::to_owned)
+    }
+
     pub(super) fn clear_fence(&mut self) {
         self.remove(FENCED_BY);
+        self.remove(LISTED_BY);
     }
 
     fn get(&self, key: &str) -> Option<&str> {

@@ -86,6 +86,13 @@ pub(crate) enum DirectoryError {
     )]
     Fenced { dir: PathBuf, member: String },
     #[error(
+        "this node started alone and without data, but `{member}` lists it as a member of an \
+         existing group. Move data directory {} aside, and start the node with the group's \
+         replication.members and with replication.role = \"replica\"",
+        dir.display()
+    )]
+    LostMembers { dir: PathBuf, member: String },
+    #[error(
         "--force-new-cluster rejected: {members} responded, so a majority of the group is still \
          available. Start this node without the flag. To continue with this node alone, stop the \
          other members permanently first"

@@ -87,7 +87,7 @@ async fn check_group_is_lost(
 ) -> Result<(), StartError> {
     let node = &config.base.node;
     let old = dir.member_list().unwrap_or_else(|| configured_list(&old_members(dir, config)));
-    let voters = MemberList { version: old.version, members: old.voters().cloned().collect() };
+    let voters = MemberList::configured(old.voters().cloned().collect());
     let voter_count = voters.members.len();
     // This node counts toward a majority too, unless it is a follower or a learner.
     let is_voter = voters.find(node).is_some();

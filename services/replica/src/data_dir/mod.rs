@@ -68,6 +68,9 @@ impl DataDir {
         if let Some(member) = self.fenced_by() {
             return Err(self.fenced(member));
         }
+        if let Some(member) = self.listed_by() {
+            return Err(DirectoryError::LostMembers { dir: self.path.clone(), member });
+        }
         let mut required = self.manifest.clone();
         required.parts.retain(|part| PARTS.contains(&part.as_str()));
         required.verify(&self.path, Settings::SERVICE, &config.base.node)?;

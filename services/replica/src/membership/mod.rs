@@ -10,7 +10,6 @@ mod roster;
 use std::sync::Arc;
 
 use chassis::Context;
-use replication::Index;
 use replication::members::{ListedMember, MemberList, MemberLog};
 use tokio::sync::watch;
 
@@ -75,11 +74,11 @@ pub(crate) fn own_member(context: &Context<Settings>) -> Member {
 
 /// Returns version 0 of the list.
 pub(crate) fn configured_list(members: &[Member]) -> MemberList {
-    MemberList { version: 0, members: members.iter().map(to_listed).collect() }
+    MemberList::configured(members.iter().map(to_listed).collect())
 }
 
 /// Converts a member into a configured voter.
 pub(crate) fn to_listed(member: &Member) -> ListedMember {
     let Member { name, url, peer_url } = member.clone();
-    ListedMember { name, url, peer_url, is_learner: false, since: Index::ZERO }
+    ListedMember::voter(name, url, peer_url)
 }

@@ -65,6 +65,7 @@ impl Survey {
             return Some(reason);
         }
         let own = self.profile();
+        self.detect_lost_members(request, &own);
         if let Some(reason) = request
             .sender
             .as_ref()
@@ -167,7 +168,7 @@ impl Survey {
             Some(found) => found != process.instance,
             None if was_rejected => true,
             None if roster.may_have_moved(member, &process.peer_url) => {
-                let found = self.try_address(member, &process.peer_url).await;
+                let found = Box::pin(self.try_address(member, &process.peer_url)).await;
                 return found != Some(process.instance) && (members.elects() || roster.is_logged());
             }
             None => {

@@ -3,6 +3,7 @@
 use super::{Peer, Survey};
 use crate::driver::{Input, MemberInput};
 use crate::peer::report::{Mode, Profile, Reply, Report};
+use crate::peer::rpc::MemberRequest;
 use crate::view::RoleState;
 
 impl Survey {
@@ -14,6 +15,23 @@ impl Survey {
             && let Some(history) = source.log.committed_history()
         {
             self.notify_driver(MemberInput::Learn { list: list.clone(), history });
+        }
+    }
+
+    /// Records a sender that has this single node as a voter of another history. The first node of a group
+    /// can have no `replication.members`, and then loses all knowledge of the group with its disk.
+    pub(super) fn detect_lost_members(&self, request: &MemberRequest, own: &Profile) {
+        let members = &self.shared.members;
+        if let Some(sender) = &request.sender
+            && let Some(list) = &sender.committed_list
+            && list.voters().any(|voter| voter.name == members.node)
+            && sender
+                .log
+                .committed_history()
+                .is_some_and(|history| Some(history) != own.log.history)
+            && members.contacts().is_empty()
+        {
+            self.state().listed_by = Some(request.from.clone());
         }
     }
 

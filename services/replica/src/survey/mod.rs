@@ -65,6 +65,8 @@ struct State {
     /// The copies in the latest report of each member.
     copies: BTreeMap<MemberId, Vec<CopyStatus>>,
     replaces: BTreeSet<String>,
+    /// See [`Survey::detect_lost_members`].
+    listed_by: Option<String>,
     findings: Findings,
     health: Option<chassis::health::Health>,
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use chassis::Context;
 use chassis::problem::chain;
 use futures_util::StreamExt as _;
+use replication::Index;
 use runtime::Spawn as _;
 use tokio::sync::{oneshot, watch};
 
@@ -38,6 +39,8 @@ pub(crate) struct SurveyTask {
     was_primary: bool,
     /// See [`Claimant`].
     is_incumbent: bool,
+    /// The log had no write at startup, unlike that of a restored node.
+    was_empty: bool,
     /// The manifest does not record yet that the log has caught up.
     is_filling: bool,
     /// Consecutive rounds without a working group.
@@ -68,6 +71,7 @@ impl SurveyTask {
             peers: Vec::new(),
             was_primary,
             is_incumbent: was_primary && has_committed,
+            was_empty: log.last.index <= Index(1),
             troubled_rounds: 0,
             logged: Vec::new(),
         }
@@ -99,12 +103,18 @@ impl SurveyTask {
                 self.store_manifest().await;
                 return reason;
             }
+            let listed_by = self.survey.state().listed_by.take();
+            if let Some(member) = listed_by.filter(|_| self.was_empty) {
+                let reason = self.dir.mark_listed_by(member);
+                self.store_manifest().await;
+                return reason;
+            }
             let objection = self.supervise_static_primary().await;
             self.publish(objection);
             self.update_manifest().await;
             drop(first_round.take());
             let is_urgent = self.troubled_rounds > 0 || self.dir.is_changing_members();
-            self.search_unreachable().await;
+            Box::pin(self.search_unreachable()).await;
             let interval = if is_urgent { SHORT_INTERVAL } else { INTERVAL };
             let _ = tokio::time::timeout(interval, rosters.changed()).await;
         }

@@ -355,3 +355,20 @@ async fn other_group_follows_complete_replacement_also_after_restart() {
     b.run(0).await;
     assert_eq!(send_until_ok(http().get(b.url(0, "/v1/kv/key"))).await.text(), "1");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_node_that_lost_its_disk_does_not_continue_alone() {
+    let mut cluster = Cluster::start(1, |_| ()).await;
+    join(&mut cluster, 0).await;
+    cluster.kill(0).await;
+    std::fs::remove_dir_all(cluster.dir(0)).unwrap();
+    cluster.run(0).await;
+    let manifest = cluster.dir(0).join("manifest.json");
+    eventually("the node has learned of its group", async || {
+        std::fs::read_to_string(&manifest).unwrap().contains("listed_by")
+    })
+    .await;
+    cluster.kill(0).await;
+    let error = cluster.run_with(0, |_| ()).await.unwrap_err().to_string();
+    assert!(error.contains("`replica-2` lists it as a member"), "{error}");
+}

@@ -70,7 +70,7 @@ impl Driver {
             tracing::info!(member = roster.name(*learner), "promoted a learner to a voter");
         } else if current != *self.members.lists.newest() {
             // The next round tries again.
-            let _ = self.log_members(&MemberList { version: current.version + 1, ..current });
+            let _ = self.log_members(&current.into_next());
         }
     }
 
@@ -172,7 +172,7 @@ fn with_learner(
             "cannot add `{name}`: a group has at most {MEMBERS_MAX} members; remove one first"
         )));
     }
-    Ok(Some(list.with(ListedMember { is_learner: true, since, ..to_listed(member) })))
+    Ok(Some(list.with(to_listed(member).into_learner(since))))
 }
 
 /// Rejects addresses with which `member` and the others could not reach each other.
