@@ -7,7 +7,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const MAGIC: &[u8; 4] = b"QARC";
 /// The version of the container and of the layout of an archive.
-const VERSION: u32 = 1;
+pub(super) const FIRST_VERSION: u32 = 1;
+/// The version of a file with a cursor patch or an omitted group, which 0.3.0 would misread.
+pub(super) const SECOND_VERSION: u32 = 2;
 /// The magic, the version, the length of the header and the uncompressed length of the body.
 const PREFIX_BYTES: usize = 16;
 const CHECKSUM_BYTES: usize = 8;
@@ -23,7 +25,7 @@ pub(crate) enum Defect {
     Missing,
     #[error("is damaged: {0}")]
     Damaged(&'static str),
-    #[error("has the format version {0}, but this release reads only version {VERSION}")]
+    #[error("has the format version {0}, but this release reads none above {SECOND_VERSION}")]
     Version(u32),
     #[error("belongs to the cluster {found:?}, not to {expected:?}")]
     OtherCluster { expected: String, found: String },
@@ -48,11 +50,15 @@ pub(crate) struct Container<H> {
     compressed: Bytes,
 }
 
-/// Encodes a file. `body` has at most [`MAX_BODY_BYTES`].
+/// Encodes a file that every release reads. `body` has at most [`MAX_BODY_BYTES`].
 pub(crate) fn encode(header: &impl Serialize, body: &[u8]) -> Encoded {
+    encode_as(FIRST_VERSION, header, body)
+}
+
+pub(super) fn encode_as(version: u32, header: &impl Serialize, body: &[u8]) -> Encoded {
     let header = serde_json::to_vec(header).expect("a header is always serializable");
     let mut content = MAGIC.to_vec();
-    content.put_u32_le(VERSION);
+    content.put_u32_le(version);
     content.put_u32_le(header.len() as u32);
     content.put_u32_le(body.len() as u32);
     content.extend_from_slice(&header);
@@ -75,7 +81,7 @@ impl<H: DeserializeOwned> Container<H> {
         }
         content.advance(MAGIC.len());
         let version = content.get_u32_le();
-        if version != VERSION {
+        if !(FIRST_VERSION..=SECOND_VERSION).contains(&version) {
             return Err(Defect::Version(version));
         }
         let header_bytes = content.get_u32_le() as usize;
@@ -129,8 +135,8 @@ mod tests {
     fn newer_version_is_not_reported_as_damage() {
         let mut content = encode(&"header", b"body").content.to_vec();
         content.truncate(content.len() - CHECKSUM_BYTES);
-        content[MAGIC.len()] = 2;
+        content[MAGIC.len()] = 3;
         content.put_u64_le(xxh3_64(&content));
-        assert_eq!(Container::<String>::decode(content.into()).err(), Some(Defect::Version(2)));
+        assert_eq!(Container::<String>::decode(content.into()).err(), Some(Defect::Version(3)));
     }
 }

@@ -10,6 +10,7 @@ use archive::{Checkpoint, Frame};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use container::{Container, Defect};
+use container::{Encoded, FIRST_VERSION, SECOND_VERSION};
 
 /// A place in the history of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +65,12 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
+    /// Encodes the file. The retention of 0.3.0 must not take a base that omits groups for a complete one.
+    pub(crate) fn encode(&self, checkpoint: Checkpoint) -> Encoded {
+        let version = if self.point.has_omitted_group() { SECOND_VERSION } else { FIRST_VERSION };
+        container::encode_as(version, self, &archive::encode(&Frame::Checkpoint(checkpoint)))
+    }
+
     /// Returns the uploads that have chunks of this base.
     pub(crate) fn uploads(&self) -> BTreeSet<&str> {
         self.segments.iter().map(|segment| segment.upload.as_str()).collect()
@@ -133,6 +140,12 @@ pub(crate) struct Patch {
 }
 
 impl BatchHeader {
+    /// Encodes the file of a batch or a head.
+    pub(crate) fn encode(&self, frames: &[u8]) -> Encoded {
+        let version = if self.patch.is_some() { SECOND_VERSION } else { FIRST_VERSION };
+        container::encode_as(version, self, frames)
+    }
+
     /// Returns the newest batch with destructive operations, up to and including this one.
     pub(crate) fn last_operations(&self) -> Option<u64> {
         if self.has_operations { Some(self.sequence) } else { self.previous_operations }

@@ -13,7 +13,7 @@ use super::lineage::{Admission, Relation};
 use super::metrics::Metrics;
 use super::source::{Received, Response, ServiceError, Source, out_of_order};
 use super::takeover::TakeoverGuard;
-use crate::format::{Manifest, Point, Segment, Writer, container, layout};
+use crate::format::{Manifest, Point, Segment, Writer, layout};
 use crate::lease::Lease;
 use crate::repository::{Manifests, Repository};
 use crate::storage::{Creation, is_full};
@@ -156,7 +156,7 @@ impl BaseJob {
         checkpoint: Checkpoint,
         lease: Lease,
     ) -> Result<()> {
-        let file = container::encode(manifest, &archive::encode(&Frame::Checkpoint(checkpoint)));
+        let file = manifest.encode(checkpoint);
         let path = layout::manifest(manifest.set);
         match self.repository.storage().create(&path, file.content).await {
             Ok(Creation::Created) => lease.release().await,

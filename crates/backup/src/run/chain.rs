@@ -12,7 +12,7 @@ use super::metrics::Metrics;
 use super::source::{Received, Response, ServiceError, Source, out_of_order};
 use crate::catalog::Set;
 use crate::cursor_patches::CursorPatches;
-use crate::format::container::{self, MAX_BODY_BYTES};
+use crate::format::container::MAX_BODY_BYTES;
 use crate::format::{BatchHeader, Defect, Manifest, Point, Totals, Writer, layout};
 use crate::repository::{BadFile, Repository, separate_bad_file};
 use crate::storage::Creation;
@@ -242,10 +242,8 @@ impl Chain {
         let header = BatchHeader { has_operations, patch, ..self.next_header(&checkpoint) };
         let body_bytes = frames.len() as u64;
         let file_header = header.clone();
-        let file = runtime::spawn_blocking("encode_changes", move || {
-            container::encode(&file_header, &frames)
-        })
-        .await?;
+        let file =
+            runtime::spawn_blocking("encode_changes", move || file_header.encode(&frames)).await?;
         let bytes = file.content.len() as u64;
         let path = layout::batch(self.manifest.set, header.sequence);
         let creation = self.repository.storage().create(&path, file.content).await?;
@@ -277,7 +275,7 @@ impl Chain {
         if header.point.newest_ms() < self.end.newest_ms() {
             return Ok(());
         }
-        let content = container::encode(&header, &frames).content;
+        let content = header.encode(&frames).content;
         self.repository.storage().replace(&layout::head(self.manifest.set), content).await?;
         self.end = header.point;
         self.head_written_ms = Some(now_ms);

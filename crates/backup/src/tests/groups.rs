@@ -13,6 +13,10 @@ async fn assert_latest_is_complete(fixture: &Fixture) {
     assert!(fixture.restore(Target::Latest).await.unwrap() == fixture.entries_until(u64::MAX));
 }
 
+fn version_of(fixture: &Fixture, path: &str) -> u8 {
+    fixture.storage.state().files[path][4]
+}
+
 #[tokio::test]
 async fn lagging_group_is_reported_and_delays_only_scheduled_base() {
     let mut fixture = Fixture::running().await;
@@ -48,6 +52,7 @@ async fn base_after_gap_omits_group_whose_last_set_is_kept() {
     retention::prune(&fixture.repository, DAY, fixture.now_ms(), Mode::Delete).await.unwrap();
     let catalog = fixture.catalog().await;
     assert!(describe_omitted(&catalog, &catalog.sets[1]).unwrap().contains("--set 1"));
+    assert_eq!([1, 2].map(|set| version_of(&fixture, &layout::manifest(set))), [1, 2]);
 
     fixture.service.state().unavailable_since_ms = None;
     fixture.steps(12).await;
@@ -69,6 +74,8 @@ async fn idle_groups_take_no_space_in_batches_also_after_restart() {
     let sizes = &catalog.sets[0].batch_sizes;
     assert!(matches!(sizes[..], [8000..=u64::MAX, 0..1000, 0..1000]), "{sizes:?}");
     assert!(catalog.sets[0].head.as_ref().unwrap().stored_bytes < 1000);
+    let paths = [layout::batch(1, 0), layout::batch(1, 1), layout::head(1)];
+    assert_eq!(paths.map(|path| version_of(&fixture, &path)), [1, 2, 2]);
     assert_latest_is_complete(&fixture).await;
     fixture.next_set().await;
     fixture.archive(&["patch to the manifest"]).await;

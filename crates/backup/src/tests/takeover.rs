@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fixture::{DAY, Fixture};
-use crate::format::{BatchHeader, container, layout};
+use crate::format::{BatchHeader, layout};
 use crate::run::lineage::Admission;
 use crate::run::source::NodeStatus;
 
@@ -94,7 +94,7 @@ async fn head_without_writer_is_watched_before_archive_continues() {
     let head = copy.repository.read::<BatchHeader>(&layout::head(1)).await.unwrap();
     let body = head.body().unwrap();
     let header = BatchHeader { writer: None, totals: None, ..head.header };
-    copy.storage.state().files.insert(layout::head(1), container::encode(&header, &body).content);
+    copy.storage.state().files.insert(layout::head(1), header.encode(&body).content);
     assert_continues_after(&mut copy, 15).await;
 }
 
