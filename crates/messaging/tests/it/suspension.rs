@@ -30,7 +30,7 @@ fn one_record() -> Records {
 #[test]
 fn entry_and_snapshots_have_stable_encodings() {
     let entry = SuspensionChange::of_retention(true).payload(0);
-    assert_eq!(entry[..], [14, 0, 0, 0, 0, 0, 0, 0, 0, 100, 1, 1, 0]);
+    assert_eq!(entry[..], include_bytes!("../fixtures/suspension-entry-v14.bin")[..]);
 
     let mut catalog = Catalog::default();
     let expected = [&[100, 1, 0], &catalog.snapshot()()[..]].concat();
@@ -48,6 +48,22 @@ fn entry_and_snapshots_have_stable_encodings() {
     let mut restored = Streams::default();
     restored.restore(&expected).unwrap();
     assert!(restored.is_retention_suspended());
+}
+
+#[test]
+fn stored_snapshots_open_with_suspended_retention() {
+    let mut catalog = Catalog::default();
+    catalog.restore(include_bytes!("../fixtures/suspension-catalog-v14.bin")).unwrap();
+    assert!(catalog.suspension().retention);
+    assert!(!catalog.suspension().webhooks);
+
+    let mut queue = Queue::new();
+    queue.restore(include_bytes!("../fixtures/suspension-queue-v14.bin")).unwrap();
+    assert!(queue.is_retention_suspended());
+
+    let mut partition = Partition::new();
+    partition.restore(include_bytes!("../fixtures/suspension-partition-v14.bin")).unwrap();
+    assert!(partition.is_retention_suspended());
 }
 
 #[test]

@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn seed_has_stable_encoding() {
-        const FIXTURE: &[u8] = b"QTSHARE1\x01t\x07\x01\x01\x02\x03\x01\x04";
+        const FIXTURE: &[u8] = include_bytes!("../../tests/fixtures/share-seed-1");
         let seed = ShareSeed {
             token: "t".to_owned(),
             backup_ms: 7,
