@@ -73,7 +73,7 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
         let peer_ops = Arc::new(OnceLock::new());
         let serve_peers =
             |raft| context.peers.open(handlers::peers::router(peer_ops.clone(), raft));
-        let member = Member::open(context, serve_peers).await?;
+        let member = Member::open(context, Activity::Normal, serve_peers).await?;
         let started = start_features(context, member, webhook_caller, Activity::Normal).await?;
         let broker = &started.broker;
         peer_ops.get_or_init(|| broker.peer_ops());
@@ -97,7 +97,9 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
 pub fn start_passive(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, StartError>> {
     Box::pin(async move {
         let webhook_caller = webhooks::caller(&context.config, context.file_watcher())?;
-        let member = Member::open(context, drop).await?;
+        let member = Member::open(context, Activity::Passive, drop).await?;
+        // The restore may have left a second spare segment of the usual size.
+        member.local.groups.wal().shrink_to_reserve();
         start_features(context, member, webhook_caller, Activity::Passive).await
     })
 }

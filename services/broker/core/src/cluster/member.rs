@@ -17,12 +17,15 @@ use tokio::sync::oneshot;
 use super::{catalog_startup, force, restored_share};
 use crate::backup::continuous::restart_pin;
 use crate::config::{SERVICE_NAME, Settings};
-use crate::node::Node;
+use crate::node::{Activity, Node};
 use crate::storage::state_machine::{CatalogMachine, StampObserver};
 use crate::time::Time;
 
 /// Poll interval while waiting for the catalog.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The WAL segment size of a passive broker, which writes only a few small commands. It also determines
+/// the size of the spare segments and of the reserve file in the temporary directory.
+const PASSIVE_SEGMENT_BYTES: usize = 16 << 20;
 
 /// The broker as the owner of a data directory.
 const OWNER: Owner = Owner {
@@ -51,6 +54,7 @@ impl Member {
     /// `serve_peers` opens the peer listener with the Raft transport.
     pub(crate) async fn open(
         context: &Context<Settings>,
+        activity: Activity,
         serve_peers: impl FnOnce(PeerService),
     ) -> Result<Self, StartError> {
         let config = &context.config;
@@ -82,7 +86,7 @@ impl Member {
         };
         let clock_file = ClockFile::new(dir, context.clock.clone());
         let time = Time::new(context.clock.clone(), clock_file.resume());
-        let raft_config = settings(context, time.clone());
+        let raft_config = settings(context, activity, time.clone());
         let members = context.members.clone();
         let on_cluster_id = move |id: &str| members.set_cluster_id(id);
         let local = LocalMember::open(startup, OWNER, raft_config, host, on_cluster_id, on_wait);
@@ -152,7 +156,7 @@ impl Member {
     }
 }
 
-fn settings(context: &Context<Settings>, time: Time) -> raft_node::Config {
+fn settings(context: &Context<Settings>, activity: Activity, time: Time) -> raft_node::Config {
     let config = &context.config;
     let mut settings = raft_node::Config::new(config.base.data_dir.clone());
     settings.join(&config.cluster.members);
@@ -160,6 +164,11 @@ fn settings(context: &Context<Settings>, time: Time) -> raft_node::Config {
     settings.commands = Commands { newest: frame::VERSION.into(), needed: frame::needed };
     settings.copy_bytes_per_second = config.cluster.move_mib_per_second << 20;
     settings.trust = Arc::clone(&context.peer_trust);
+    if activity == Activity::Passive {
+        settings.wal.segment_bytes = PASSIVE_SEGMENT_BYTES as u64;
+        settings.wal.queue_bytes = PASSIVE_SEGMENT_BYTES / 4;
+        settings.max_command_bytes = PASSIVE_SEGMENT_BYTES / 5;
+    }
     settings.adopt = Adopt::new(move |command| {
         time.observe(frame::stamp(&command).unwrap_or(0));
         frame::restamp(command, time.now_ms())
