@@ -66,7 +66,7 @@ pub(super) fn extract(groups: &[GroupState], path: &Path, time_ms: u64) -> Resul
         {
             match CollectionId::of_header(&record) {
                 Some(id) if !source.group.filter.follows(id) => {
-                    plan.collections.push(id.counter_value())
+                    plan.collections.push(id.counter_value());
                 }
                 _ => write_key(&mut writer, &*source.group.snapshot, &key, record)?,
             }
