@@ -64,6 +64,9 @@ pub(crate) struct Profile {
     /// The newest logged list that the sender knows to be committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) committed_list: Option<MemberList>,
+    /// The sender is a primary with a majority, or is connected to a primary.
+    #[serde(default)]
+    pub(crate) has_primary: bool,
     pub(crate) log: LogSummary,
     /// A node with a release before 0.4.0 has recently followed the sender, or one of its followers.
     #[serde(default)]

@@ -205,6 +205,7 @@ impl Members {
             members,
             list_version: roster.version(),
             committed_list: (committed.version > 0).then(|| committed.clone()),
+            has_primary: view.is_connected(),
             log: LogSummary::of(view),
             has_follower_before_0_4,
         }

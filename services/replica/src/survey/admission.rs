@@ -77,10 +77,8 @@ impl Survey {
                  with a new one"
             ));
         }
-        if let Some(sender) = &request.sender
-            && own.log.committed_history().is_some()
-        {
-            self.learn_members(sender);
+        if let Some(sender) = &request.sender {
+            self.learn_members_of_sender(sender, &own);
         }
         // Non-member followers request digests, entries and reports, too.
         let acts_as_member = match request.operation {
@@ -161,9 +159,6 @@ impl Survey {
         let found = reply.report().map(|report| report.profile.process.instance);
         let url = member.peer_url.as_str();
         let was_rejected = self.state().duplicates.get(&member.id) == Some(&process.instance);
-        if found == Some(process.instance) {
-            members.membership.record_announced(name, &process.peer_url);
-        }
         let is_duplicate = match found {
             Some(found) => found != process.instance,
             None if was_rejected => true,
@@ -179,6 +174,7 @@ impl Survey {
             self.state().duplicates.insert(member.id, process.instance);
         } else {
             self.state().record_instance(member, process.instance);
+            members.membership.record_announced(name, &process.peer_url);
         }
         is_duplicate
     }

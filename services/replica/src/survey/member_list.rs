@@ -18,6 +18,20 @@ impl Survey {
         }
     }
 
+    /// Learns the list of a request's sender.
+    ///
+    /// A node without data trusts its configuration first, because the sender may belong to a group that
+    /// a restore has replaced. If the configured members are gone, it joins the working group that lists it.
+    pub(super) fn learn_members_of_sender(&self, sender: &Profile, own: &Profile) {
+        let node = &self.shared.members.node;
+        let is_listed = sender.committed_list.iter().any(|list| list.find(node).is_some());
+        let is_isolated = self.state().findings.isolation.is_some();
+        let has_data = own.log.committed_history().is_some();
+        if has_data || (is_isolated && is_listed && sender.has_primary) {
+            self.learn_members(sender);
+        }
+    }
+
     /// Records a sender that has this single node as a voter of another history. The first node of a group
     /// can have no `replication.members`, and then loses all knowledge of the group with its disk.
     pub(super) fn detect_lost_members(&self, request: &MemberRequest, own: &Profile) {
@@ -57,14 +71,10 @@ impl Survey {
             let Some(peer) = peers.iter().find(|peer| peer.name == name) else { continue };
             match &peer.reply {
                 Reply::Report(report) if could_vote(own, report) => {
-self.correct_client_url(report);
-eligible.push(*id);
-}
-                Reply::Unreachable(_) => warnings.push(format!(
-                    "learner `{name}` is not connected, or does not respond at {}; start it, or run \
-                     `quartet replica member remove {name}`",
-                    peer.url
-                )),
+                    self.correct_client_url(report);
+                    eligible.push(*id);
+                }
+                Reply::Unreachable(_) => warnings.push(unreachable_learner(peer)),
                 // It is catching up, or the diagnosis reports it.
                 _ => (),
             }
@@ -84,6 +94,13 @@ eligible.push(*id);
 fn could_vote(primary: &Report, learner: &Report) -> bool {
     let mode = if primary.mode == Mode::Elected { Mode::Elected } else { Mode::StaticReplica };
     learner.mode == mode && !learner.is_filling && learner.rejection.is_none()
+}
+
+fn unreachable_learner(Peer { name, url, .. }: &Peer) -> String {
+    format!(
+        "learner `{name}` does not respond at {url}; start it, or run `quartet replica member \
+         remove {name}`"
+    )
 }
 
 pub(super) fn not_a_member(node: &str) -> String {

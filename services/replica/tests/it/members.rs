@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use chassis::testing::token_entry;
-use replica::Failover;
+use replica::{Failover, Role};
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::{Value, json};
 use testkit::{FakeEtcd, Link, Relay, eventually};
@@ -150,6 +150,39 @@ async fn grown_group_restarts_with_old_configurations() {
     expect_voters(&cluster, 2, 3).await;
     // A static primary has no successor.
     until_status(remove_request(&cluster, 1, 0), 409).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_static_primary_of_grown_group_is_replaced() {
+    let mut cluster = Cluster::start(1, |_| ()).await;
+    join(&mut cluster, 0).await;
+    join(&mut cluster, 0).await;
+    expect_voters(&cluster, 0, 3).await;
+    cluster.converged().await;
+    cluster.kill(0).await;
+    cluster.kill(1).await;
+    cluster.run_with(1, |config| config.replication.role = Role::Primary).await.unwrap();
+    assert_eq!(numbers(&remove(&cluster, 2, 0).await), [1, 2]);
+    let new = join(&mut cluster, 1).await;
+    assert_eq!(send_until_ok(http().get(cluster.url(new, "/v1/kv/all"))).await.text(), "1");
+    expect_voters(&cluster, new, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_with_empty_disk_rejoins_after_its_configured_peers_are_gone() {
+    let mut cluster =
+        Cluster::start(1, |config| config.replication.failover = Failover::Manual).await;
+    let wiped = join(&mut cluster, 0).await;
+    let primary = join(&mut cluster, 0).await;
+    cluster.promote(primary).await;
+    join(&mut cluster, primary).await;
+    remove(&cluster, primary, 0).await;
+    cluster.kill(0).await;
+    cluster.kill(wiped).await;
+    std::fs::remove_dir_all(cluster.dir(wiped)).unwrap();
+    cluster.run(wiped).await;
+    cluster.ready(wiped).await;
+    expect_voters(&cluster, wiped, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
