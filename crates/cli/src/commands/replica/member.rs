@@ -10,8 +10,12 @@ use super::selected_groups;
 use crate::commands::copy_wait::{self, Remaining, WaitArgs};
 use crate::commands::{Session, or_dash};
 use crate::http::{self, HttpError};
-use crate::output::{self, Listing, say};
+use crate::output::{self, Listing, note, say};
 use crate::url::Segment;
+
+const STATIC_GROUP: &str = "note: the group has replication.failover = \"static\", so a failed \
+    primary is replaced only by a restart of another member; for failover without a restart, run \
+    every member with \"manual\" or \"lease\"";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
@@ -25,7 +29,7 @@ pub(crate) enum MemberCommand {
     /// Add a member and print the command that starts it.
     ///
     /// The member is a learner until it has caught up, so it delays no write. Running the command
-    /// again changes nothing.
+    /// again changes nothing. The group keeps its setting `replication.failover`.
     Add(AddArgs),
     /// Remove a member, which may be down. A primary switches over first.
     #[command(visible_alias = "rm")]
@@ -120,6 +124,10 @@ async fn add(session: &Session, args: AddArgs) -> anyhow::Result<()> {
         if added.member.connected == Some(true) {
             say!("{name} is a member, and is running");
         } else {
+            // The configuration has only the settings that differ from their defaults.
+            if !added.start.config.contains("replication.failover") {
+                note!("{STATIC_GROUP}");
+            }
             say!("added member {name}; start it with:\n{}", added.start.command);
         }
     }

@@ -17,6 +17,8 @@ async fn printed_command_starts_member_of_node_without_configuration() {
     let output = eventually_blocking(WAIT_TIMEOUT, "the member is added", || {
         Some(cli.run(&add)).filter(|output| output.status.success())
     });
+    let notes = String::from_utf8_lossy(&output.stderr);
+    assert!(notes.contains("replication.failover = \"static\""), "{notes}");
     let output = String::from_utf8(output.stdout).unwrap();
     let list = cli.json(&[&endpoint, "replica", "member", "ls"]);
     assert_eq!(list["members"][1]["role"], "learner", "{list}");
