@@ -125,6 +125,10 @@ impl<M> GroupRoute<M> {
     }
 
     pub(crate) fn set_placement(&self, placement: Arc<Placement>) {
+        // A broker that has lost its replica would cost the next request a retry.
+        if self.leader_hint().is_some_and(|node| placement.start_mode(node).is_none()) {
+            self.set_leader_hint(None);
+        }
         self.placement.send_replace(placement);
     }
 
@@ -387,5 +391,36 @@ impl ReplicaFault {
             Self::Corrupt(reason) => LogError::Corrupt { reason },
             Self::NotReady(reason) => LogError::NotReady { reason },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use messaging::catalog::{Kind, Replica};
+
+    use super::*;
+
+    fn placement(nodes: [u64; 3]) -> Arc<Placement> {
+        let replica = |node| Replica { node: NodeId(node), since: 0, damaged: false };
+        Arc::new(Placement {
+            kind: Kind::Streams { number: 0 },
+            wanted: 3,
+            founders: Vec::new(),
+            replicas: nodes.map(replica).to_vec(),
+            preferred: NodeId(nodes[0]),
+            move_: None,
+            generation: 1,
+            left: Vec::new(),
+        })
+    }
+
+    #[test]
+    fn leader_hint_ends_with_replica_of_that_broker() {
+        let route = GroupRoute::<()>::new(GroupId(1), NodeId(9), placement([1, 2, 3]));
+        route.set_leader_hint(Some(NodeId(2)));
+        route.set_placement(placement([1, 2, 4]));
+        assert_eq!(route.candidates(), [2, 1, 4].map(NodeId));
+        route.set_placement(placement([1, 3, 4]));
+        assert_eq!(route.candidates(), [1, 3, 4].map(NodeId));
     }
 }
