@@ -22,7 +22,7 @@ const REPLAN_INTERVAL: Duration = Duration::from_secs(2);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a plan, in multiples of its duration. A plan examines every group, so it must not run
 /// for every move that ends.
-const PAUSE_PER_PLAN_TIME: u32 = 4;
+const PAUSE_PER_PLAN_TIME: u32 = 8;
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Decides when the planner plans, and supplies its observations.
