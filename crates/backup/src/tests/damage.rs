@@ -5,7 +5,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::fixture::{DAY, Fixture};
 use crate::commands::verify::find_defects;
-use crate::format::layout;
+use crate::cursor_patches::CursorPatches;
+use crate::format::{BatchHeader, layout};
 use crate::storage::{Directory, Storage as _};
 
 /// Returns one set with 3 batches and a head after them.
@@ -105,11 +106,10 @@ async fn running_archiver_notices_missing_file_and_takes_new_base() {
     assert!(fixture.listing().await.gaps[0].reason.ends_with("0000000001.batch is missing"));
 }
 
-#[tokio::test]
-async fn archive_of_first_version_is_intact() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/coordinator-v1");
+/// Copies an archive of `tests/fixtures`, because a check writes a lease, and verifies its files.
+async fn intact_copy_of(name: &str) -> Fixture {
+    let path = format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR"));
     let fixture = Fixture::new(DAY, DAY);
-    // A copy, because the check writes a lease.
     let directory = Directory::open(path.as_ref()).unwrap();
     let upload = layout::upload_folder(&directory.folders(layout::BASES).await.unwrap()[0]);
     for folder in [layout::SETS, &upload, &layout::changes_folder(1)] {
@@ -122,5 +122,25 @@ async fn archive_of_first_version_is_intact() {
     let catalog = fixture.catalog().await;
     let defects = find_defects(&fixture.repository, &catalog, &CancellationToken::new()).await;
     assert_eq!(defects.unwrap(), []);
+    fixture
+}
+
+#[tokio::test]
+async fn archive_of_first_version_is_intact() {
+    let fixture = intact_copy_of("coordinator-v1").await;
     assert_eq!(fixture.listing().await.ranges[0].until.time, "2026-12-31T00:55:07.713Z");
+}
+
+#[tokio::test]
+async fn archive_of_second_version_yields_whole_cursor() {
+    let fixture = intact_copy_of("broker-v2").await;
+    assert_eq!(fixture.listing().await.ranges[0].until.time, "2027-01-02T18:12:23.384Z");
+    let repository = &fixture.repository;
+    let manifest = repository.manifest(1).await.unwrap();
+    let (mut patches, base) = CursorPatches::open(repository, &manifest).unwrap();
+    let batch = repository.read::<BatchHeader>(&layout::batch(1, 1)).await.unwrap();
+    assert!(batch.header.patch.is_some());
+    let checkpoint = patches.checkpoint(&batch).await.unwrap();
+    assert!(checkpoint.cursor.len() > 4096);
+    assert_ne!(checkpoint.cursor, base.cursor);
 }
