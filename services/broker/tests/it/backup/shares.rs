@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use simulator::World;
 
 use super::{SNAPSHOT, payloads, restore_with};
-use crate::cluster_fixture::Cluster;
+use crate::cluster_fixture::{Cluster, all_up};
 use crate::cluster_node::Node;
 use crate::requests::{SendRequest as _, send_idempotent};
 use crate::simulated_disk::copy_data_dir;
@@ -63,6 +63,37 @@ fn four_brokers_restore_their_shares_and_survive_loss_of_one() {
         for queue in QUEUES {
             let peek = format!("/v1/queues/{queue}/peek");
             new.until(0, &peek, |page| payloads(page) == [queue, "new"]).await;
+        }
+        new.stop().await;
+    });
+}
+
+#[test]
+fn restored_broker_is_drained_before_first_snapshot_of_its_groups() {
+    const QUEUES: [&str; 4] = ["a", "b", "c", "d"];
+    simulator::test(async |world| {
+        let old = Cluster::start_sized(&world, 1).await;
+        for queue in QUEUES {
+            old.put(0, &format!("/v1/queues/{queue}"), json!({})).await;
+            old.send_retrying(0, &format!("/v1/queues/{queue}/messages"), queue).await;
+        }
+        let (mut new, _) = start_shares(&world, &into_backup(old).await, 4, &[]).await;
+        new.until(0, "/v1/cluster", |view| all_up(view, 4)).await;
+        new.post(0, "/v1/cluster/members/b4/drain", json!({})).await;
+        let is_drained = |view: &Value| {
+            let mut brokers = view["brokers"].as_array().unwrap().iter();
+            view["moving"] == 0
+                && brokers.any(|broker| broker["name"] == "b4" && broker["replicas"] == 0)
+        };
+        new.until(0, "/v1/cluster", is_drained).await;
+        for node in 0..3 {
+            new.nodes[node].kill().await;
+            let survivor = (node + 1) % 3;
+            for queue in QUEUES {
+                let peek = format!("/v1/queues/{queue}/peek");
+                new.until(survivor, &peek, |page| payloads(page) == [queue]).await;
+            }
+            new.nodes[node].start().await;
         }
         new.stop().await;
     });
