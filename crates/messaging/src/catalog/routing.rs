@@ -182,6 +182,34 @@ mod tests {
         assert_eq!(restored.routing(), populated().routing());
     }
 
+    /// Existing logs contain the bytes of this fixture.
+    #[test]
+    fn plugin_types_have_version_14_and_route_after_restore() {
+        let mut delayed = ExchangeSpec::new(ExchangeType::Delayed);
+        delayed.arguments.insert("x-delayed-type", "x-jms-topic");
+        let selecting = ExchangeSpec::new(ExchangeType::JmsTopic);
+        let entries = [
+            RoutingCommand::Declare { name: name("d"), spec: delayed }.payload(5),
+            RoutingCommand::Put { name: name("s"), spec: selecting }.payload(5),
+        ];
+        let fixture = include_bytes!("../../tests/fixtures/routing-entries-v14.bin");
+        assert_eq!(entries.concat(), fixture);
+
+        let mut catalog = populated();
+        let selector = Arguments::from_iter([("rjms_erlang_selector", Value::from("true."))]);
+        let queue = Destination::Queue(name("q"));
+        let binding = Binding::new(name("d"), queue.clone(), String::new(), selector);
+        for entry in entries.iter().chain([&RoutingCommand::Bind(binding).payload(5)]) {
+            assert_eq!(catalog.apply(entry), Ok(Changed::Created));
+        }
+        let snapshot = catalog.snapshot()();
+        assert_eq!(snapshot[..2], [14, 12]);
+        let mut restored = Catalog::default();
+        restored.restore(&snapshot).unwrap();
+        let routed = restored.routing().route_with_delays(&name("d"), &[], &Arguments::new);
+        assert_eq!(routed.delayed, [queue]);
+    }
+
     #[test]
     fn restored_cluster_routes_as_before() {
         let mut restored = Catalog::default();

@@ -5,6 +5,7 @@
 //! | Order | Tag | Content | Written if |
 //! | --- | --- | --- | --- |
 //! | First | [`suspension::TAG`] | Suspension | an activity is suspended |
+//! | Second | [`PLUGIN_VERSION`] | Nothing | an exchange is an `x-jms-topic` or `x-delayed-message` |
 //! | 0 | [`WITH_CAPTURES`] | Captures | a topic or queue has a capture |
 //! | 1 | [`WITH_ROUTING`] | Routing table | the table is not empty, or section 1a follows |
 //! | 1a | [`queue_options::TAG`] | Queue options | a queue has options or an extended name, or a broker was evicted |
@@ -38,7 +39,7 @@ use crate::capture::CaptureTable;
 use crate::deleted_names::DeletedNames;
 use crate::ids::Name;
 use crate::request_results::RequestResults;
-use crate::routing::RoutingTable;
+use crate::routing::{PLUGIN_VERSION, RoutingTable};
 use crate::snapshot::{
     self, SnapshotError, VERSION, WITH_CAPTURES, WITH_COMPACTION, WITH_KAFKA, WITH_REQUESTS,
     WITH_ROUTING, append_section, take_section,
@@ -139,6 +140,9 @@ impl CatalogSnapshot {
         if self.suspension != Suspension::default() {
             append_section(&mut bytes, suspension::TAG.tag, &self.suspension);
         }
+        if self.routing.has_plugin_type() {
+            append_section(&mut bytes, PLUGIN_VERSION, &());
+        }
         if !self.captures.is_empty() {
             append_section(&mut bytes, WITH_CAPTURES, &self.captures);
         }
@@ -180,6 +184,7 @@ impl CatalogSnapshot {
 
     fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
         let suspension = take_section(&mut bytes, suspension::TAG.tag)?.unwrap_or_default();
+        take_section::<()>(&mut bytes, PLUGIN_VERSION)?;
         let captures = take_section(&mut bytes, WITH_CAPTURES)?.unwrap_or_default();
         let routing = take_section(&mut bytes, WITH_ROUTING)?.unwrap_or_default();
         let queue_options = take_section(&mut bytes, queue_options::TAG.tag)?.unwrap_or_default();

@@ -51,6 +51,10 @@ pub(super) struct Lease {
     pub(super) consumer: Option<u64>,
     /// The delivery number, or `None` while the message is in the outbox.
     pub(super) delivery: Option<u32>,
+    /// The consumer, or the ID with which a client makes its single gets.
+    pub(super) holder: Option<u64>,
+    /// Orders the assignments of one leader. It is 0 for a reclaimed lease.
+    pub(super) sequence: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -128,7 +132,10 @@ impl Link {
 
     /// Puts a message into the outbox, and moves its consumer to position `sequence`.
     pub(super) fn assign(&mut self, message: u64, id: u64, sequence: u64) {
-        self.leases.insert(message, Lease { consumer: Some(id), delivery: None });
+        self.leases.insert(
+            message,
+            Lease { consumer: Some(id), delivery: None, holder: Some(id), sequence },
+        );
         self.outbox.push_back(message);
         self.change(id, |consumer| {
             consumer.held += 1;
@@ -148,9 +155,15 @@ impl Link {
     }
 
     /// Adds a message that the link's broker has received.
-    pub(super) fn insert(&mut self, message: u64, consumer: Option<u64>, delivery: u32) {
-        let consumer = consumer.filter(|id| self.consumers.contains_key(id));
-        self.leases.insert(message, Lease { consumer, delivery: Some(delivery) });
+    pub(super) fn insert(
+        &mut self,
+        message: u64,
+        holder: Option<u64>,
+        delivery: u32,
+        sequence: u64,
+    ) {
+        let consumer = holder.filter(|id| self.consumers.contains_key(id));
+        self.leases.insert(message, Lease { consumer, delivery: Some(delivery), holder, sequence });
         if let Some(id) = consumer {
             self.change(id, |consumer| consumer.held += 1);
         }

@@ -133,7 +133,7 @@ pub struct LinkUpdate {
     /// Consumers that a leader has accepted before.
     pub returning: Vec<ConsumerSpec>,
     pub subscriptions: Vec<ConsumerSpec>,
-    /// The leases that the link holds when it attaches, each with its consumer.
+    /// The leases that the link holds when it attaches, each with its consumer or getter.
     pub claims: Vec<(AckId, Option<u64>)>,
     /// The new credit of consumers.
     pub credits: Vec<(u64, Credit)>,

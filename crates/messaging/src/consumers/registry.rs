@@ -1,7 +1,7 @@
 //! The links of one queue, and the assignment of messages to their consumers.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::history::DeliveryHistory;
 use super::link::{Consumer, Link, Turn};
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::ack::AckId;
 use crate::config::Policy;
-use crate::dispatch::{Dispatcher, LeasedMessage, RECLAIM_MS, Release};
+use crate::dispatch::{Dispatcher, LeasedMessage, RECLAIM_MS, Rank, Release};
 use crate::ids::{Epoch, Millis};
 
 /// The number of assigned messages and unreported deliveries at which the leader assigns no more.
@@ -20,7 +20,7 @@ pub(super) const MAX_UNREPORTED: usize = 8_192;
 /// The time for which an acknowledged message is withheld while its removal is being committed.
 const ACK_HOLD_MS: Millis = 5_000;
 
-/// A consumer within the registry.
+/// A consumer within the registry, or a client that makes single gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ConsumerKey {
     process: Process,
@@ -259,7 +259,7 @@ impl Registry {
     ) {
         let link = self.link(id);
         if dispatcher.reclaim(lease, deadline(link, consumer, now)) {
-            link.insert(lease.message, consumer, lease.delivery);
+            link.insert(lease.message, consumer, lease.delivery, 0);
         } else {
             link.lost.push((lease.message, lease.delivery));
         }
@@ -344,18 +344,79 @@ impl Registry {
         let outboxes: usize = self.links.values().map(|link| link.outbox.len()).sum();
         let unreported = dispatcher.unreported() + outboxes;
         let capacity = limits.capacity.min(MAX_UNREPORTED.saturating_sub(unreported) as u64);
+        if capacity == 0 || self.next_turn(limits, now).is_none() {
+            return 0;
+        }
+        let mut followers = dispatcher.followers().clone();
         let mut assigned = 0;
         while assigned < capacity
-            && let Some((process, turn)) = self.next_turn(limits, now)
-            && !self.leaves_next_to_receivers(dispatcher, turn, now)
-            && let Some(message) = dispatcher.assign_next()
+            && let Some((key, message)) =
+                self.next_assignment(dispatcher, &mut followers, limits, now)
         {
+            dispatcher.assign(message);
             let sequence = self.next_sequence();
-            let link = self.links.get_mut(&process).expect("the link has the next turn");
-            link.assign(message, turn.consumer, sequence);
+            let link = self.links.get_mut(&key.process).expect("the link has the consumer");
+            link.assign(message, key.id, sequence);
+            followers.extend(dispatcher.pipelined_successor(message));
             assigned += 1;
         }
         assigned
+    }
+
+    /// Returns the first message that a consumer can receive, and that consumer. It removes the
+    /// `followers` that it has examined.
+    fn next_assignment(
+        &mut self,
+        dispatcher: &Dispatcher,
+        followers: &mut BTreeSet<Rank>,
+        limits: AssignmentLimits,
+        now: Millis,
+    ) -> Option<(ConsumerKey, u64)> {
+        let (process, turn) = self.next_turn(limits, now)?;
+        let next = ConsumerKey { process, id: turn.consumer };
+        let can_receive = |key: &ConsumerKey| {
+            (*key == next || !limits.has_single_active_consumer) && self.can_receive(*key, now)
+        };
+        let ready = dispatcher.first_ready();
+        while let Some(follower) = followers.first().copied()
+            && ready.is_none_or(|ready| follower < ready)
+        {
+            followers.remove(&follower);
+            if let Some(holder) = self.group_holder(dispatcher, follower).filter(can_receive) {
+                return Some((holder, follower.id));
+            }
+        }
+        // A returned message goes back to the consumer that still has the rest of its group.
+        let successor = ready.and_then(|ready| dispatcher.pipelined_successor(ready.id));
+        let holder = successor.and_then(|successor| self.holder(successor.id));
+        let key = holder.map(|(key, _)| key).filter(can_receive).unwrap_or(next);
+        if self.leaves_next_to_receivers(dispatcher, turn, now) {
+            return None;
+        }
+        Some((key, ready?.id))
+    }
+
+    /// Returns the holder of a message, and the sequence number of its lease.
+    fn holder(&self, message: u64) -> Option<(ConsumerKey, u64)> {
+        self.links.iter().find_map(|(process, link)| {
+            let lease = link.leases.get(&message)?;
+            Some((ConsumerKey { process: *process, id: lease.holder? }, lease.sequence))
+        })
+    }
+
+    /// Returns the client that may receive a follower, because it has the earlier messages of the group.
+    fn group_holder(&self, dispatcher: &Dispatcher, follower: Rank) -> Option<ConsumerKey> {
+        let predecessors = dispatcher.predecessors(follower)?;
+        let (holder, sequence) = self.holder(predecessors.previous)?;
+        let Some(head) = predecessors.head else { return Some(holder) };
+        let (head_holder, head_sequence) = self.holder(head)?;
+        // After a redelivery of the head, the client may be about to return the other messages too.
+        (head_holder == holder && head_sequence <= sequence).then_some(holder)
+    }
+
+    fn can_receive(&self, key: ConsumerKey, now: Millis) -> bool {
+        self.consumer(key).is_some_and(Consumer::has_credit)
+            && self.links[&key.process].has_capacity(now)
     }
 
     /// Returns the consumer that receives the next message.
@@ -363,8 +424,7 @@ impl Registry {
         if limits.has_single_active_consumer {
             let key = self.active.filter(|active| Some(*active) == self.preferred)?;
             let consumer = self.consumer(key)?;
-            let can_receive = consumer.has_credit() && self.links[&key.process].has_capacity(now);
-            return can_receive.then(|| (key.process, consumer.turn()));
+            return self.can_receive(key, now).then(|| (key.process, consumer.turn()));
         }
         let links = self.links.iter().filter(|(_, link)| link.has_capacity(now));
         let turns = links.filter_map(|(process, link)| Some((*process, link.next_turn()?)));
@@ -413,20 +473,31 @@ impl Registry {
         Some((consumer, taken))
     }
 
-    /// Leases the next ready message to a link, without a consumer.
+    /// Leases the next message to a link, without a consumer. `getter` identifies the client, which
+    /// continues the pipelined groups that it holds.
     pub(crate) fn get(
         &mut self,
         id: LinkId,
+        getter: Option<u64>,
         dispatcher: &mut Dispatcher,
         epoch: Epoch,
     ) -> Option<LeasedMessage> {
-        let link = self.link(id);
-        if link.leases.len() >= MAX_LEASES {
+        if self.link(id).leases.len() >= MAX_LEASES {
             return None;
         }
-        let message = dispatcher.assign_next()?;
+        let ready = dispatcher.first_ready();
+        let follower = getter.and_then(|getter| {
+            let key = Some(ConsumerKey { process: id.process, id: getter });
+            let followers = dispatcher.followers().iter().copied();
+            followers
+                .take_while(|follower| ready.is_none_or(|ready| *follower < ready))
+                .find(|follower| self.group_holder(dispatcher, *follower) == key)
+        });
+        let message = follower.or(ready)?.id;
+        dispatcher.assign(message);
         let taken = dispatcher.deliver(message, Millis::MAX, epoch);
-        link.insert(message, None, taken.delivery);
+        let sequence = self.next_sequence();
+        self.link(id).insert(message, getter, taken.delivery, sequence);
         Some(taken)
     }
 

@@ -40,6 +40,15 @@ impl Groups {
         self.0.get(&group)?.last().copied()
     }
 
+    pub(super) fn first(&self, group: u64) -> Option<u64> {
+        self.0.get(&group)?.first().copied()
+    }
+
+    /// Returns the predecessor of `id` in `group`.
+    pub(super) fn before(&self, group: u64, id: u64) -> Option<u64> {
+        self.0.get(&group)?.range(..id).next_back().copied()
+    }
+
     /// Returns the successor of `id` in `group`.
     pub(super) fn after(&self, group: u64, id: u64) -> Option<u64> {
         let later = (Bound::Excluded(id), Bound::Unbounded);

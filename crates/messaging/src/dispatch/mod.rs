@@ -16,7 +16,7 @@
 //! **Invariant:** a message is in `tracked` if and only if it is not plain.
 //!
 //! **Invariant:** only the first message of a group is ready or delayed. The others are blocked,
-//! leased in the same batch, or awaiting dead-lettering.
+//! leased in the same batch or pipeline, or awaiting dead-lettering.
 //!
 //! **Invariant:** a message is not delivered before `spec.due`, even if it was blocked.
 
@@ -25,7 +25,9 @@ mod deliver;
 mod group;
 mod lease;
 mod ownership;
+mod pipeline;
 mod ready;
+mod weighted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +40,10 @@ use crate::mutants::{self, Mutant};
 pub use deliver::{LeasedMessage, PerGroup};
 pub use lease::{ActiveLease, PendingDeadLetter, Release, Verdict};
 pub(crate) use ownership::RECLAIM_MS;
+pub(crate) use pipeline::Rank;
+pub use pipeline::pipelined_group;
 pub use ready::Depth;
+pub(crate) use weighted::HIGH_PRIORITY;
 
 /// Number of priority levels.
 pub const LEVELS: usize = 32;
@@ -187,12 +192,15 @@ pub struct Dispatcher {
     /// The number of messages, including plain ones.
     len: usize,
     ready: ready::Ready,
+    /// Present only if the priorities are weighted.
+    turn: Option<weighted::Turn>,
     /// The time and message id of each delay and lease deadline.
     timers: BTreeSet<(Millis, u64)>,
     /// The expiry time and id of each message that has a TTL.
     expiries: BTreeSet<(Millis, u64)>,
     is_expiry_suspended: bool,
     groups: group::Groups,
+    followers: BTreeSet<Rank>,
     doomed: BTreeMap<u64, Reason>,
     /// The dead letters that the leader has not started to move.
     unclaimed: BTreeSet<u64>,
@@ -279,6 +287,7 @@ impl Dispatcher {
         {
             self.unblock(next);
         }
+        self.review_followers(id, &message);
     }
 
     /// Removes every message below `id`.
@@ -303,7 +312,8 @@ impl Dispatcher {
         let mut ownership = std::mem::take(&mut self.ownership);
         ownership.end_all();
         let is_expiry_suspended = self.is_expiry_suspended;
-        *self = Self { is_expiry_suspended, ownership, now, ..Self::default() };
+        let turn = self.turn;
+        *self = Self { turn, is_expiry_suspended, ownership, now, ..Self::default() };
     }
 
     pub(crate) const fn is_expiry_suspended(&self) -> bool {
@@ -508,6 +518,7 @@ impl Dispatcher {
         }
         let Some(group) = message.spec.group else { return self.unblock(id) };
         let insertion = self.groups.insert(group, id);
+        self.review_followers(id, &message);
         if insertion.first {
             self.unblock(id);
         }
@@ -536,6 +547,12 @@ impl Dispatcher {
         if matches!(message.state, State::Leased { .. }) && !matches!(state, State::Leased { .. }) {
             self.ownership.end(id);
         }
+        if let Some(turn) = &mut self.turn
+            && message.state == State::Ready
+            && message.attempts == 0
+        {
+            *turn = turn.next();
+        }
         let message = Tracked { state, ..message };
         match state {
             State::Ready => self.ready.insert(message.spec.priority, id),
@@ -555,6 +572,7 @@ impl Dispatcher {
         } else {
             self.tracked.insert(id, message);
         }
+        self.review_followers(id, &message);
     }
 
     /// Removes a message from the index of its current state.
@@ -569,7 +587,9 @@ impl Dispatcher {
                 self.unclaimed.remove(&id);
                 self.unlogged.remove(&id);
             }
-            State::Blocked => (),
+            State::Blocked => {
+                self.followers.remove(&message.rank(id));
+            }
         }
         self.ready.count(message, -1);
     }

@@ -58,13 +58,11 @@ impl Ownership {
 }
 
 impl Dispatcher {
-    /// Reserves the next ready message for a consumer. This does not count as a delivery yet, so
-    /// [`Self::unreserve`] leaves no trace.
-    pub(crate) fn assign_next(&mut self) -> Option<u64> {
-        let id = self.ready.first()?;
+    /// Reserves a ready message or a follower for a consumer. This does not count as a delivery
+    /// yet, so [`Self::unreserve`] leaves no trace.
+    pub(crate) fn assign(&mut self, id: u64) {
         self.reserve(id, Millis::MAX);
         self.ownership.owned.insert(id);
-        Some(id)
     }
 
     /// Returns the number of ready messages, counting at most `max`.
@@ -74,7 +72,7 @@ impl Dispatcher {
 
     /// Returns true if the next ready message expires as soon as the clock advances to `now`.
     pub(crate) fn is_next_expiring(&self, now: Millis) -> bool {
-        let next = self.ready.first().and_then(|id| self.tracked.get(&id));
+        let next = self.next_ready().and_then(|id| self.tracked.get(&id));
         next.is_some_and(|message| message.spec.is_expired(self.expiry_time(now)))
     }
 
@@ -107,7 +105,8 @@ impl Dispatcher {
         let is_available = match message.state {
             State::Leased { .. } => self.ownership.is_awaited(id) && message.attempts <= delivery,
             State::Ready | State::Delayed { .. } => message.attempts < delivery,
-            _ => false,
+            State::Blocked => message.pipeline().is_some() && message.attempts < delivery,
+            State::DeadLettering(_) => false,
         };
         if !is_available {
             return false;

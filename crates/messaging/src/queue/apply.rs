@@ -11,6 +11,7 @@ use super::capacity::EvictionIndex;
 use super::correlation_index::CorrelationIndex;
 use super::cyclic_send::{BlockedDeadLetters, CyclicSend};
 use super::dead_letters::CondemnedMessages;
+use super::deferral;
 use super::length_limit::LengthCounter;
 use super::outbox::Outbox;
 use super::retention::{earlier, expiry};
@@ -323,9 +324,12 @@ impl Queue {
         let now = state.now;
         // The queue's delay does not apply to dead-lettered or redriven messages.
         let delay = if message.source.is_some() { 0 } else { state.config.delay_ms };
-        let delay = message.delay_ms.unwrap_or(delay);
-        let message_expiry = expiry(now, message.ttl_ms);
-        let queue_expiry = expiry(now, state.config.ttl_ms);
+        let deferred_ms = deferral::decode(message.delay_ms);
+        let delay = deferred_ms.or(message.delay_ms).unwrap_or(delay);
+        let sent_ms = now.saturating_add(deferred_ms.unwrap_or(0));
+        let is_deferred = sent_ms > now;
+        let message_expiry = expiry(sent_ms, deferral::ttl(message.ttl_ms, is_deferred));
+        let queue_expiry = expiry(sent_ms, deferral::ttl(state.config.ttl_ms, is_deferred));
         if let Some(masked) = &mut state.masked_expiries {
             masked.insert(id.0, message_expiry, queue_expiry);
         }
@@ -334,7 +338,7 @@ impl Queue {
             at: u32::try_from(location.at).expect("an entry is far below 4 GiB"),
             size: message.size,
             priority: message.priority,
-            sent_ms: now,
+            sent_ms,
             due_ms: if delay == 0 { 0 } else { now.saturating_add(delay) },
             expires_ms: earlier(message_expiry, queue_expiry),
             // In a FIFO queue, the messages without a group form one group.
@@ -381,6 +385,7 @@ impl Queue {
             self.state.version = version;
             let previous = std::mem::replace(&mut self.state.config, config);
             self.apply_ttl_to_backlog(previous.ttl_ms);
+            self.dispatcher.set_weighted(options.has_weighted_priorities(&self.state.config));
             self.state.control.options = options;
             self.length = LengthCounter::of(&self.state);
             self.eviction = EvictionIndex::of(&self.state.config, &self.state.table);

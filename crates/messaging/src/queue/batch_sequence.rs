@@ -47,7 +47,7 @@ struct NumberedSend(QueueCommand);
 
 impl frame::Command for NumberedSend {
     fn since(&self) -> u8 {
-        VERSION
+        frame::Command::since(&self.0).max(VERSION)
     }
 }
 

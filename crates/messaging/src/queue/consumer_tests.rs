@@ -13,7 +13,7 @@ use crate::consumers::{
     ConsumerRejection, ConsumerSpec, Credit, LinkError, LinkId, LinkUpdate, LinkUpdated,
     Settlement, TAKEOVER_MS,
 };
-use crate::dispatch::RECLAIM_MS;
+use crate::dispatch::{RECLAIM_MS, pipelined_group};
 use crate::frame::{self, Envelope, Records};
 use crate::ids::{Epoch, Millis};
 
@@ -95,6 +95,23 @@ impl Leader {
         let message = |size: &_| Outgoing { size: *size, ttl_ms, ..Outgoing::default() };
         let messages = records.sizes.iter().map(message).collect();
         self.apply(&QueueCommand::Send { idempotency_key: None, messages }, &records);
+    }
+
+    fn send_in_groups(&mut self, groups: &[u64]) {
+        for group in groups {
+            let mut records = Records::default();
+            records.push(&Envelope::default(), b"x");
+            let message =
+                Outgoing { size: records.sizes[0], group: Some(*group), ..Outgoing::default() };
+            let send = QueueCommand::Send { idempotency_key: None, messages: vec![message] };
+            self.apply(&send, &records);
+        }
+    }
+
+    /// Returns the ID of the message that a single get leases.
+    fn get_as(&mut self, getter: u64) -> Option<u64> {
+        let poll = self.queue.get_for_client(self.now, A, Some(getter)).unwrap();
+        poll.assignments.first().map(|assignment| assignment.receipt.taken.id)
     }
 
     fn report(&mut self) {
@@ -195,6 +212,115 @@ fn consumers_take_turns_across_links_within_their_credit() {
     leader.send(8);
     assert_eq!(pairs(&leader.poll(A)), [(1, 1), (2, 2), (1, 4), (1, 6), (1, 7), (1, 8)]);
     assert_eq!(pairs(&leader.poll(B)), [(3, 3), (3, 5)]);
+}
+
+const RED: u64 = pipelined_group(0);
+const BLUE: u64 = pipelined_group(u64::MAX);
+
+#[test]
+fn consumer_gets_one_message_of_ordinary_group_and_all_of_pipelined_group() {
+    let mut leader = Leader::new();
+    leader.send_in_groups(&[7, RED, 7, BLUE, RED, RED, BLUE]);
+    leader.attach(A, vec![spec(1, 10)]);
+    assert_eq!(pairs(&leader.poll(A)), [(1, 1), (1, 2), (1, 4), (1, 5), (1, 6), (1, 7)]);
+}
+
+#[test]
+fn pipelined_group_waits_for_credit_of_its_holder() {
+    let mut leader = Leader::new();
+    leader.attach(A, vec![spec(1, 2)]);
+    leader.attach(B, vec![spec(2, 10)]);
+    leader.send_in_groups(&[RED, RED, RED, BLUE, BLUE]);
+    let held = leader.poll(A);
+    assert_eq!(pairs(&held), [(1, 1), (1, 2)]);
+    assert_eq!(pairs(&leader.poll(B)), [(2, 4), (2, 5)]);
+    leader.settle(A, held[0], Settlement::Ack);
+    assert_eq!(pairs(&leader.poll(A)), [(1, 3)]);
+}
+
+#[test]
+fn pipelined_group_keeps_its_order_while_messages_return_one_by_one() {
+    let mut leader = Leader::new();
+    leader.attach(A, vec![spec(1, 3)]);
+    leader.attach(B, vec![spec(2, 3)]);
+    leader.send_in_groups(&[RED; 4]);
+    let held = leader.poll(A);
+    leader.settle(A, held[0], Settlement::Abandon);
+    leader.set_limit(A, 1, 10);
+    leader.settle(A, held[1], Settlement::Abandon);
+    leader.settle(A, held[2], Settlement::Abandon);
+    assert_eq!(pairs(&leader.poll(A)), [(1, 1), (1, 2), (1, 3), (1, 4)]);
+    assert!(leader.poll(B).is_empty());
+}
+
+proptest! {
+    /// Each step sends a message, or makes a consumer commit its first message or roll back all.
+    #[test]
+    fn pipelined_group_has_one_holder_that_never_waits_with_credit(
+        steps in proptest::collection::vec((0..4_u8, 0..2_usize), 0..60),
+    ) {
+        const LIMIT: u32 = 3;
+        let links = [A, B];
+        let mut leader = Leader::new();
+        leader.attach(A, vec![spec(1, LIMIT)]);
+        leader.attach(B, vec![spec(2, LIMIT)]);
+        let mut unacked = [Vec::new(), Vec::new()];
+        let mut held: [Vec<Received>; 2] = Default::default();
+        for (number, (action, index)) in steps.into_iter().enumerate() {
+            match action {
+                0 if !held[index].is_empty() => {
+                    let first = held[index].remove(0);
+                    leader.ack(links[index], first);
+                    for ids in &mut unacked {
+                        ids.retain(|id| *id != first.lease.message);
+                    }
+                }
+                1 => {
+                    let returned = held[index].drain(..);
+                    let settlements = returned.map(|held| (held.lease, Settlement::Release)).collect();
+                    leader.update(links[index], &LinkUpdate { settlements, ..Default::default() });
+                }
+                _ => {
+                    unacked[index].push(leader.queue.next_id().0);
+                    leader.send_in_groups(&[[RED, BLUE][index]]);
+                }
+            }
+            for (link, held) in links.into_iter().zip(&mut held) {
+                held.extend(leader.poll(link));
+            }
+            for group in &unacked {
+                for held in &held {
+                    let ids = held.iter().map(|held| held.lease.message);
+                    let own: Vec<u64> = ids.filter(|id| group.contains(id)).collect();
+                    prop_assert!(group.starts_with(&own), "step {}: {:?} of {:?}", number, own, group);
+                    let is_waiting = !own.is_empty() && own.len() < group.len();
+                    prop_assert!(!is_waiting || held.len() == LIMIT as usize, "step {}", number);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn single_gets_continue_only_their_own_pipelined_groups() {
+    let mut leader = Leader::new();
+    leader.attach(A, Vec::new());
+    leader.send_in_groups(&[RED, RED, BLUE, BLUE, RED]);
+    let leased = [1, 2, 2, 2, 1, 1, 1].map(|getter| leader.get_as(getter));
+    assert_eq!(leased, [Some(1), Some(3), Some(4), None, Some(2), Some(5), None]);
+}
+
+#[test]
+fn holder_reclaims_and_continues_pipelined_group_after_failover() {
+    let mut leader = Leader::new();
+    leader.attach(A, vec![spec(1, 2)]);
+    leader.send_in_groups(&[RED; 3]);
+    let mut held = leader.poll(A);
+    held.reverse();
+    leader.fail_over();
+    leader.reattach(A, vec![spec(1, 3)], &held);
+    assert_eq!(pairs(&leader.poll(A)), [(1, 3)]);
+    assert_eq!(leader.queue.take_lost_leases(A), Ok(Vec::new()));
 }
 
 #[test]

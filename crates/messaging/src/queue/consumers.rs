@@ -181,12 +181,30 @@ impl Queue {
     ///
     /// Fails if this node is not the leader, or if the link must attach again.
     pub fn get_for_link(&mut self, now: Millis, link: LinkId) -> Result<LinkPoll, LinkError> {
+        self.get_for_client(now, link, None)
+    }
+
+    /// Like [`Self::get_for_link`], but continues the pipelined groups that earlier gets of the same
+    /// `getter` hold. No consumer of the link may have that ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node is not the leader, or if the link must attach again.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn get_for_client(
+        &mut self,
+        now: Millis,
+        link: LinkId,
+        getter: Option<u64>,
+    ) -> Result<LinkPoll, LinkError> {
         let epoch = self.advance_consumers(now)?;
         self.consumers.check_attached(link)?;
         self.consumers.note_use(now);
         let mut poll = LinkPoll { epoch, ..LinkPoll::default() };
         if self.assignment_limits().capacity > 0
-            && let Some(taken) = self.consumers.get(link, &mut self.dispatcher, epoch)
+            && let Some(taken) = self.consumers.get(link, getter, &mut self.dispatcher, epoch)
         {
             poll.assignments.push(self.assignment(None, taken));
         }

@@ -31,7 +31,8 @@ pub enum QueueControl {
     },
     /// Removes messages that exceeded the length limit, each given by its id and delivery number.
     Drop { items: Vec<(u64, u32)> },
-    /// Removes the messages before `end`, except those in the outbox and in the sorted list `kept`.
+    /// Removes the messages before `end`, except those in the outbox, those in the sorted list
+    /// `kept`, and those that a delayed exchange still defers.
     PurgeReady { end: MessageId, kept: Vec<u64> },
 }
 
@@ -107,7 +108,7 @@ impl Queue {
                 QueueReply::Done
             }
             QueueControl::Drop { items } => self.drop_messages(&items),
-            QueueControl::PurgeReady { end, kept } => self.purge_except(end, &kept),
+            QueueControl::PurgeReady { end, kept } => self.purge_except(end, &kept, self.state.now),
         })
     }
 
@@ -121,8 +122,15 @@ impl Queue {
         QueueReply::Settled(replies)
     }
 
-    pub(super) fn purge_except(&mut self, end: MessageId, kept: &[u64]) -> QueueReply {
-        let ids = self.state.table.iter().map(|(id, _)| id).take_while(|id| *id < end.0);
+    /// Also leaves the messages that arrive after `arrived_by`.
+    pub(super) fn purge_except(
+        &mut self,
+        end: MessageId,
+        kept: &[u64],
+        arrived_by: Millis,
+    ) -> QueueReply {
+        let slots = self.state.table.iter().take_while(|(id, _)| *id < end.0);
+        let ids = slots.filter(|(_, slot)| slot.sent_ms <= arrived_by).map(|(id, _)| id);
         let is_kept = |id: &u64| kept.binary_search(id).is_ok() || self.state.outbox.contains(*id);
         let removed: Vec<u64> = ids.filter(|id| !is_kept(id)).collect();
         let count = removed.len() as u64;

@@ -20,6 +20,8 @@ mod correlation_index;
 mod cyclic_send;
 mod dead_letters;
 mod declaration;
+#[doc(hidden)]
+pub mod deferral;
 mod export;
 mod handover;
 mod leader;
@@ -124,8 +126,8 @@ pub enum QueueCommand {
 impl crate::frame::Command for QueueCommand {
     fn since(&self) -> u8 {
         match self {
-            Self::Send { .. }
-            | Self::Configure { .. }
+            Self::Send { messages, .. } => deferral::version(messages).max(3),
+            Self::Configure { .. }
             | Self::Delivered { .. }
             | Self::Settle { .. }
             | Self::Purge
@@ -467,10 +469,11 @@ impl Queue {
         self.state.table.get(id.0).map(table::Slot::stored)
     }
 
-    /// Returns the send time of the oldest message.
+    /// Returns the send time of the oldest message that has arrived.
     #[must_use]
     pub fn oldest_ms(&self) -> Option<Millis> {
-        self.state.table.iter().next().map(|(_, slot)| slot.sent_ms)
+        let now = self.state.now.max(self.dispatcher.now());
+        self.state.table.iter().map(|(_, slot)| slot.sent_ms).find(|sent_ms| *sent_ms <= now)
     }
 
     /// Returns the stored reply to the entry with this request ID.
@@ -552,6 +555,7 @@ impl Queue {
         self.new_replies.clear();
         self.dispatcher.clear();
         self.dispatcher.set_expiry_suspended(is_suspended);
+        self.dispatcher.set_weighted(self.options().has_weighted_priorities(&self.state.config));
         for (id, slot) in self.state.table.iter() {
             self.live.insert(slot.index.0);
             match slot.progress() {

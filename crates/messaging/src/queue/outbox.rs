@@ -194,7 +194,7 @@ impl Queue {
             }
             OutboxCommand::Close => {
                 self.state.control.is_sealed = true;
-                self.purge_except(self.state.next, &[]);
+                self.purge_except(self.state.next, &[], Millis::MAX);
             }
         }
         Some(QueueReply::Done)

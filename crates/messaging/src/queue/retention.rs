@@ -10,7 +10,7 @@
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::Queue;
+use super::{Queue, deferral};
 use crate::ids::Millis;
 
 /// The own expiry times, by message id, that the queue's TTL masks because it ends no later.
@@ -73,14 +73,16 @@ impl Queue {
         let Some(masked) = &mut state.masked_expiries else { return };
         state.table.for_each_mut(|id, slot| {
             let stored = Some(slot.spec().expires).filter(|expires| *expires != 0);
-            let previous_of_queue = expiry(slot.sent_ms, previous_ttl_ms);
+            let is_deferred = deferral::was_deferred(&slot.stored());
+            let previous_of_queue =
+                expiry(slot.sent_ms, deferral::ttl(previous_ttl_ms, is_deferred));
             let own = match masked.remove(id) {
                 Some(own) => Some(own),
                 // The stored time came from the queue's TTL, so the message has none of its own.
                 None if stored == previous_of_queue => None,
                 None => stored,
             };
-            let of_queue = expiry(slot.sent_ms, ttl_ms);
+            let of_queue = expiry(slot.sent_ms, deferral::ttl(ttl_ms, is_deferred));
             masked.insert(id, own, of_queue);
             let expires = earlier(own, of_queue);
             slot.set_expiry(expires);

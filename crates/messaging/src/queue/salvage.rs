@@ -4,7 +4,7 @@ use bytes::Bytes;
 use consensus::Index;
 
 use super::apply::RecordLocation;
-use super::{MAX_DEDUP_IDS, MAX_IDEMPOTENCY_KEYS, Outgoing, Queue, QueueCommand, Source};
+use super::{MAX_DEDUP_IDS, MAX_IDEMPOTENCY_KEYS, Outgoing, Queue, QueueCommand, Source, deferral};
 use crate::dedup::Window;
 use crate::dispatch::LEVELS;
 use crate::frame::{self, Decoded};
@@ -58,10 +58,19 @@ impl Queue {
                     subscription,
                     message,
                 });
+                // The send time of a deferred message must not advance the clock.
+                let is_deferred = delay_ms == 0 && sent_ms > entry.stamp;
+                self.state.now =
+                    self.state.now.max(if is_deferred { entry.stamp } else { sent_ms });
+                let remaining_ms = sent_ms.saturating_sub(self.state.now);
                 let outgoing = Outgoing {
                     size: message.size,
                     priority,
-                    delay_ms: Some(delay_ms),
+                    delay_ms: Some(if is_deferred {
+                        deferral::encode(remaining_ms)
+                    } else {
+                        delay_ms
+                    }),
                     ttl_ms,
                     group,
                     source,
@@ -69,7 +78,6 @@ impl Queue {
                     ..Outgoing::default()
                 };
                 self.state.version = self.state.version.max(1);
-                self.state.now = self.state.now.max(sent_ms);
                 self.store_one(RecordLocation { index, at }, &outgoing);
             }
             at += message.size.total() as usize;

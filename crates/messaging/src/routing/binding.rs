@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::exchange::Matching;
+use super::selector::{self, Selector};
 use super::{Arguments, RoutingError, Value};
 use crate::ids::Name;
 
@@ -56,7 +58,7 @@ pub struct Binding {
     pub destination: Destination,
     /// The key of a direct exchange, or the pattern of a topic exchange.
     pub key: String,
-    /// The conditions of a headers exchange.
+    /// The conditions of a headers exchange, or the selector of an `x-jms-topic` exchange.
     pub arguments: Arguments,
 }
 
@@ -87,6 +89,23 @@ impl Binding {
         format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&encoded))
     }
 
+    /// Fails unless the binding is valid in an exchange that matches in this way.
+    pub(super) fn check(&self, matching: Matching) -> Result<(), RoutingError> {
+        check_key(&self.key)?;
+        if matching == Matching::Selector {
+            Selector::of(&self.arguments)?;
+            // A selector has a limit of its own.
+            let mut others = self.arguments.clone();
+            others.remove(selector::ARGUMENT);
+            return Ok(others.check()?);
+        }
+        self.arguments.check()?;
+        if matching == Matching::Headers {
+            self.header_match()?;
+        }
+        Ok(())
+    }
+
     pub(super) fn header_match(&self) -> Result<HeaderMatch, RoutingError> {
         match self.arguments.get("x-match").map(Value::as_text) {
             None | Some(Some("all")) => Ok(HeaderMatch { needs_all: true, with_x: false }),
@@ -107,10 +126,12 @@ impl Binding {
     }
 
     /// The size that counts toward [`MAX_ROUTING_BYTES`](super::MAX_ROUTING_BYTES).
-    pub(super) fn size(&self) -> usize {
+    pub(super) fn size(&self, matching: Matching) -> usize {
         let names = self.source.as_str().len() + self.destination.name().as_str().len();
         let edges = self.key.split('.').count() + self.arguments.iter().count();
-        names + self.key.len() + self.arguments.size() + edges * INDEX_EDGE_BYTES
+        let parsed =
+            if matching == Matching::Selector { Selector::size_of(&self.arguments) } else { 0 };
+        names + self.key.len() + self.arguments.size() + edges * INDEX_EDGE_BYTES + parsed
     }
 }
 

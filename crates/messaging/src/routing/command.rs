@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ArgumentsError, Binding, ExchangeSpec, VERSION};
+use super::{ArgumentsError, Binding, ExchangeSpec, PLUGIN_VERSION, VERSION};
 use crate::entry_tag::EntryTag;
 use crate::ids::{Millis, Name};
 
@@ -44,7 +44,20 @@ impl RoutingCommand {
     /// Encodes the log entry.
     #[must_use]
     pub fn payload(&self, stamp: Millis) -> Bytes {
-        TAG.encode(stamp, self, &[])
+        let version = if self.has_plugin_type() { PLUGIN_VERSION } else { VERSION };
+        EntryTag { version, ..TAG }.encode(stamp, self, &[])
+    }
+
+    /// Returns true if the command defines an exchange that needs [`PLUGIN_VERSION`].
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_plugin_type(&self) -> bool {
+        match self {
+            Self::Declare { spec, .. } | Self::Put { spec, .. } => spec.kind.is_plugin(),
+            _ => false,
+        }
     }
 
     /// Returns `None` for any other entry.

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Arguments, RoutingError};
+use super::{Arguments, RoutingError, Value};
 use crate::ids::{Millis, Name};
 
 /// The exchanges that exist without a declaration, also after any prefix that ends with a dot.
@@ -18,6 +18,9 @@ pub const BUILT_IN_EXCHANGES: [(&str, ExchangeType); 5] = [
     ("amq.topic", ExchangeType::Topic),
 ];
 
+/// The argument that names the matching rule of an `x-delayed-message` exchange.
+const DELAYED_TYPE: &str = "x-delayed-type";
+
 /// The matching rule of an exchange. The order of the variants is part of the log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -26,6 +29,26 @@ pub enum ExchangeType {
     Fanout,
     Topic,
     Headers,
+    /// `x-jms-topic`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    JmsTopic,
+    /// `x-delayed-message`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    Delayed,
+}
+
+/// The way in which the bindings of an exchange are indexed and matched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Matching {
+    Direct,
+    Fanout,
+    Topic,
+    Headers,
+    Selector,
 }
 
 impl ExchangeType {
@@ -36,7 +59,14 @@ impl ExchangeType {
             Self::Fanout => "fanout",
             Self::Topic => "topic",
             Self::Headers => "headers",
+            Self::JmsTopic => "x-jms-topic",
+            Self::Delayed => "x-delayed-message",
         }
+    }
+
+    /// Returns true for a type that RabbitMQ implements as a plugin.
+    pub(super) const fn is_plugin(self) -> bool {
+        matches!(self, Self::JmsTopic | Self::Delayed)
     }
 }
 
@@ -50,11 +80,13 @@ impl FromStr for ExchangeType {
     type Err = RoutingError;
 
     fn from_str(text: &str) -> Result<Self, RoutingError> {
-        let all = [Self::Direct, Self::Fanout, Self::Topic, Self::Headers];
+        let all =
+            [Self::Direct, Self::Fanout, Self::Topic, Self::Headers, Self::JmsTopic, Self::Delayed];
         all.into_iter().find(|kind| kind.as_str() == text).ok_or_else(|| {
             let shown: String = text.chars().take(40).collect();
             RoutingError::Invalid(format!(
-                "unknown exchange type `{shown}`; use direct, fanout, topic or headers"
+                "unknown exchange type `{shown}`; use direct, fanout, topic, headers, x-jms-topic or \
+                 x-delayed-message"
             ))
         })
     }
@@ -73,7 +105,7 @@ pub struct ExchangeSpec {
     pub internal: bool,
     /// Receives the messages that match no binding. It need not exist.
     pub alternate: Option<Name>,
-    /// Stored for the user. They have no effect.
+    /// Stored for the user. Only `x-delayed-type` has an effect.
     pub arguments: Arguments,
 }
 
@@ -91,8 +123,45 @@ impl ExchangeSpec {
         }
     }
 
-    /// Fails unless a declaration of `self` describes the existing exchange. As in RabbitMQ,
-    /// arguments without an effect are not compared.
+    /// Fails for an `x-delayed-message` exchange without a valid `x-delayed-type`.
+    pub(super) fn matching(&self) -> Result<Matching, RoutingError> {
+        let kind = match self.kind {
+            ExchangeType::Delayed => self.delayed_type().parse().ok(),
+            kind => Some(kind),
+        };
+        match kind {
+            Some(ExchangeType::Direct) => Ok(Matching::Direct),
+            Some(ExchangeType::Fanout) => Ok(Matching::Fanout),
+            Some(ExchangeType::Topic) => Ok(Matching::Topic),
+            Some(ExchangeType::Headers) => Ok(Matching::Headers),
+            Some(ExchangeType::JmsTopic) => Ok(Matching::Selector),
+            Some(ExchangeType::Delayed) | None => Err(RoutingError::Invalid(format!(
+                "an x-delayed-message exchange needs the argument `{DELAYED_TYPE}`; set it to \
+                 direct, fanout, topic, headers or x-jms-topic"
+            ))),
+        }
+    }
+
+    fn delayed_type(&self) -> &str {
+        self.arguments.get(DELAYED_TYPE).and_then(Value::as_text).unwrap_or_default()
+    }
+
+    /// Fails unless `self` may replace `current`, whose type determines how its bindings are indexed.
+    pub(super) fn check_same_type(&self, name: &Name, current: &Self) -> Result<(), RoutingError> {
+        Self { kind: self.kind, ..current.clone() }.check_equivalent(name, current)?;
+        if self.matching()? == current.matching()? {
+            return Ok(());
+        }
+        Err(RoutingError::Inequivalent {
+            exchange: name.clone(),
+            setting: DELAYED_TYPE,
+            received: format!("'{}'", self.delayed_type()),
+            current: format!("'{}'", current.delayed_type()),
+        })
+    }
+
+    /// Fails unless a declaration of `self` describes the existing exchange. As in RabbitMQ, the
+    /// other arguments are not compared.
     pub(super) fn check_equivalent(&self, name: &Name, current: &Self) -> Result<(), RoutingError> {
         let differences = self.compared().into_iter().zip(current.compared());
         for ((setting, received), (_, current)) in differences {

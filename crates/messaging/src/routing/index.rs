@@ -8,66 +8,107 @@
 //! | `fanout` | none |
 //! | `topic` | the words of the pattern |
 //! | `headers` | the conditions in the order of their names; with `any`, one path per condition |
+//!
+//! The bindings of an `x-jms-topic` exchange are listed separately, each with its parsed selector.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use imbl::OrdMap;
+
+use super::exchange::Matching;
+use super::selector::Selector;
 use super::trie::{NodeId, Path, ROOT, Reader, Trie};
-use super::{Arguments, Binding, Destination, ExchangeType, Value};
+use super::{Arguments, Binding, Destination, Value};
 use crate::ids::Name;
 
 const ONE_WORD: &str = "*";
 const ANY_WORDS: &str = "#";
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct BindingIndex(Trie);
+pub(super) struct BindingIndex {
+    trie: Trie,
+    /// By exchange. No inner map is empty.
+    selectors: OrdMap<Name, OrdMap<Arc<Binding>, Arc<Selector>>>,
+}
 
 /// The parts of a message that bindings examine.
 pub(super) struct Subject<'a> {
     pub(super) keys: &'a [String],
-    /// Called only by a headers exchange.
-    pub(super) headers: &'a dyn Fn() -> Arguments,
+    /// Decoded for the first exchange that examines them.
+    pub(super) headers: LazyCell<Arguments, &'a dyn Fn() -> Arguments>,
 }
 
 impl BindingIndex {
-    pub(super) fn insert(&mut self, kind: ExchangeType, binding: &Binding) {
-        for path in paths(kind, binding) {
-            self.0.insert(&path, &binding.destination);
+    pub(super) fn insert(&mut self, matching: Matching, binding: &Arc<Binding>) {
+        for path in paths(matching, binding) {
+            self.trie.insert(&path, &binding.destination);
+        }
+        if matching == Matching::Selector
+            && let Ok(selector) = Selector::of(&binding.arguments)
+        {
+            let selectors = self.selectors.entry(binding.source.clone()).or_default();
+            selectors.insert(binding.clone(), Arc::new(selector));
         }
     }
 
-    pub(super) fn remove(&mut self, kind: ExchangeType, binding: &Binding) {
-        for path in paths(kind, binding) {
-            self.0.remove(&path, &binding.destination);
+    pub(super) fn remove(&mut self, matching: Matching, binding: &Binding) {
+        for path in paths(matching, binding) {
+            self.trie.remove(&path, &binding.destination);
+        }
+        if let Some(selectors) = self.selectors.get_mut(&binding.source) {
+            selectors.remove(binding);
+            if selectors.is_empty() {
+                self.selectors.remove(&binding.source);
+            }
         }
     }
 
-    /// Returns the destinations of the matching bindings. A destination can occur several times.
+    /// Returns the destinations of the bindings whose selector is true, unless their key is `excluded`.
+    pub(super) fn select(
+        &self,
+        exchange: &Name,
+        subject: &Subject<'_>,
+        excluded: &BTreeSet<&str>,
+    ) -> Vec<&Destination> {
+        let mut destinations = Vec::new();
+        for (binding, selector) in self.selectors.get(exchange).into_iter().flatten() {
+            if !excluded.contains(binding.key.as_str()) && selector.matches(&subject.headers) {
+                destinations.push(&binding.destination);
+            }
+        }
+        destinations
+    }
+
+    /// Returns the destinations of the matching paths. A destination can occur several times.
     pub(super) fn matches(
         &self,
         exchange: &Name,
-        kind: ExchangeType,
+        matching: Matching,
         subject: &Subject<'_>,
     ) -> Vec<&Destination> {
-        let mut reader = self.0.reader();
+        let mut reader = self.trie.reader();
         let Some(start) = reader.child(ROOT, exchange.as_str().as_bytes()) else {
             return Vec::new();
         };
         // A set, so that repeated keys do not multiply the destinations of a node.
         let mut nodes = BTreeSet::new();
-        match kind {
-            ExchangeType::Fanout => return reader.destinations(start).collect(),
-            ExchangeType::Direct => {
+        match matching {
+            Matching::Selector => {}
+            Matching::Fanout => return reader.destinations(start).collect(),
+            Matching::Direct => {
                 for key in subject.keys {
                     nodes.extend(reader.child(start, key.as_bytes()));
                 }
             }
-            ExchangeType::Topic => {
+            Matching::Topic => {
                 for key in subject.keys {
                     nodes.extend(match_topic(&mut reader, start, key));
                 }
             }
-            ExchangeType::Headers => {
-                nodes.extend(match_headers(&mut reader, start, &(subject.headers)()));
+            Matching::Headers => {
+                nodes.extend(match_headers(&mut reader, start, &subject.headers));
             }
         }
         nodes.into_iter().flat_map(|node| reader.destinations(node)).collect()
@@ -75,19 +116,18 @@ impl BindingIndex {
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.trie.is_empty() && self.selectors.is_empty()
     }
 }
 
-fn paths(kind: ExchangeType, binding: &Binding) -> Vec<Path> {
+fn paths(matching: Matching, binding: &Binding) -> Vec<Path> {
     let mut path = vec![binding.source.as_str().as_bytes().to_vec()];
-    match kind {
-        ExchangeType::Fanout => {}
-        ExchangeType::Direct => path.push(binding.key.as_bytes().to_vec()),
-        ExchangeType::Topic => {
-            path.extend(words(&binding.key).map(|word| word.as_bytes().to_vec()))
-        }
-        ExchangeType::Headers => {
+    match matching {
+        Matching::Selector => return Vec::new(),
+        Matching::Fanout => {}
+        Matching::Direct => path.push(binding.key.as_bytes().to_vec()),
+        Matching::Topic => path.extend(words(&binding.key).map(|word| word.as_bytes().to_vec())),
+        Matching::Headers => {
             let Ok(mode) = binding.header_match() else { return Vec::new() };
             let labels = binding.conditions(mode).map(|(name, value)| header_label(name, value));
             if !mode.needs_all {
@@ -102,6 +142,26 @@ fn paths(kind: ExchangeType, binding: &Binding) -> Vec<Path> {
 /// Splits a key at its dots. The empty key has no words, and any other key can have empty ones.
 fn words(key: &str) -> impl Iterator<Item = &str> {
     key.split('.').filter(move |_| !key.is_empty())
+}
+
+/// Returns true if one pattern of a topic exchange matches a key.
+pub(super) fn pattern_matches(pattern: &str, key: &str) -> bool {
+    let key: Vec<&str> = words(key).collect();
+    // For each number of leading words, whether the labels so far match exactly those.
+    let mut matched = vec![false; key.len() + 1];
+    matched[0] = true;
+    for label in words(pattern) {
+        if label == ANY_WORDS {
+            let shortest = matched.iter().position(|is_match| *is_match).unwrap_or(matched.len());
+            matched[shortest..].fill(true);
+            continue;
+        }
+        for (position, word) in key.iter().enumerate().rev() {
+            matched[position + 1] = matched[position] && (label == ONE_WORD || label == *word);
+        }
+        matched[0] = false;
+    }
+    matched[key.len()]
 }
 
 /// A trie node that the words so far can reach.

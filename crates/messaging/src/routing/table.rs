@@ -7,9 +7,10 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::binding::check_key;
+use super::exchange::Matching;
 use super::index::BindingIndex;
 use super::{BUILT_IN_EXCHANGES, Binding, Deletion, Destination, Exchange, ExchangeSpec};
-use super::{ExchangeType, Forward, RoutingError};
+use super::{Forward, RoutingError};
 use crate::changed::Changed;
 use crate::ids::{Millis, Name, SubscriptionId};
 
@@ -18,7 +19,7 @@ pub const MAX_EXCHANGES: usize = 10_000;
 /// Maximum number of bindings.
 pub const MAX_BINDINGS: usize = 100_000;
 /// Maximum size of all exchanges and bindings: their names, keys and arguments, plus 64 bytes for
-/// each word of a key and each argument of a binding.
+/// each word of a key and each argument of a binding, and the memory of parsed selectors.
 pub const MAX_ROUTING_BYTES: usize = 64 * 1024 * 1024;
 
 /// Bindings by one of their ends. No set is empty.
@@ -53,6 +54,11 @@ impl RoutingTable {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.exchanges.is_empty() && self.by_source.is_empty() && self.forwards.is_empty()
+    }
+
+    /// Returns true if an exchange needs [`PLUGIN_VERSION`](super::PLUGIN_VERSION).
+    pub(crate) fn has_plugin_type(&self) -> bool {
+        self.exchanges.values().any(|exchange| exchange.spec.kind.is_plugin())
     }
 
     /// Returns a declared or built-in exchange.
@@ -115,6 +121,10 @@ impl RoutingTable {
         self.find(name).ok_or_else(|| RoutingError::NoExchange(name.clone()))
     }
 
+    pub(super) fn matching_of(&self, exchange: &Name) -> Result<Matching, RoutingError> {
+        self.require(exchange)?.spec.matching()
+    }
+
     fn check_capacity(&self, added_bytes: usize) -> Result<(), RoutingError> {
         if self.bytes + added_bytes > MAX_ROUTING_BYTES {
             let what = "bytes of exchanges and bindings";
@@ -144,6 +154,7 @@ impl RoutingTable {
         now: Millis,
     ) -> Result<Changed, RoutingError> {
         spec.arguments.check()?;
+        spec.matching()?;
         let current = self.exchange(name);
         let mut replaced_bytes = 0;
         if let Some(current) = &current {
@@ -153,9 +164,7 @@ impl RoutingTable {
             if current.is_built_in() {
                 return Err(RoutingError::BuiltIn(name.clone()));
             }
-            // The type determines how the existing bindings are indexed.
-            let new_type = ExchangeSpec { kind: spec.kind, ..current.spec.clone() };
-            new_type.check_equivalent(name, &current.spec)?;
+            spec.check_same_type(name, &current.spec)?;
             replaced_bytes = current.spec.size(name);
         } else if self.exchanges.len() >= MAX_EXCHANGES {
             return Err(RoutingError::Limit { what: "exchanges", max: MAX_EXCHANGES });
@@ -190,23 +199,19 @@ impl RoutingTable {
 
     /// Adds a binding. The caller has checked that a destination queue or topic exists.
     pub(crate) fn bind(&mut self, binding: &Binding) -> Result<Changed, RoutingError> {
-        let kind = self.require(&binding.source)?.spec.kind;
+        let matching = self.matching_of(&binding.source)?;
         if let Destination::Exchange(destination) = &binding.destination {
             self.require(destination)?;
         }
         if self.contains(binding) {
             return Ok(Changed::Unchanged);
         }
-        check_key(&binding.key)?;
-        binding.arguments.check()?;
-        if kind == ExchangeType::Headers {
-            binding.header_match()?;
-        }
+        binding.check(matching)?;
         if self.binding_count >= MAX_BINDINGS {
             return Err(RoutingError::Limit { what: "bindings", max: MAX_BINDINGS });
         }
-        self.check_capacity(binding.size())?;
-        self.insert_binding(kind, Arc::new(binding.clone()));
+        self.check_capacity(binding.size(matching))?;
+        self.insert_binding(matching, Arc::new(binding.clone()));
         Ok(Changed::Created)
     }
 
@@ -269,20 +274,19 @@ impl RoutingTable {
         }
     }
 
-    fn insert_binding(&mut self, kind: ExchangeType, binding: Arc<Binding>) {
-        self.index.insert(kind, &binding);
+    fn insert_binding(&mut self, matching: Matching, binding: Arc<Binding>) {
+        self.index.insert(matching, &binding);
         self.binding_count += 1;
-        self.bytes += binding.size();
+        self.bytes += binding.size(matching);
         self.by_source.entry(binding.source.clone()).or_default().insert(binding.clone());
         self.by_destination.entry(binding.destination.clone()).or_default().insert(binding);
     }
 
     fn remove_binding(&mut self, binding: &Binding) {
-        let source = self.find(&binding.source).expect("the source of a binding exists");
-        let kind = source.spec.kind;
-        self.index.remove(kind, binding);
+        let matching = self.matching_of(&binding.source).expect("the source of a binding exists");
+        self.index.remove(matching, binding);
         self.binding_count -= 1;
-        self.bytes -= binding.size();
+        self.bytes -= binding.size(matching);
         remove_and_prune(&mut self.by_source, &binding.source, binding);
         remove_and_prune(&mut self.by_destination, &binding.destination, binding);
     }
@@ -321,8 +325,8 @@ impl<'de> Deserialize<'de> for RoutingTable {
         let bytes = exchanges.iter().map(|(name, exchange)| exchange.spec.size(name)).sum();
         let mut table = Self { exchanges, forwards, bytes, ..Self::default() };
         for binding in bindings {
-            let kind = table.require(&binding.source).map_err(D::Error::custom)?.spec.kind;
-            table.insert_binding(kind, binding);
+            let matching = table.matching_of(&binding.source).map_err(D::Error::custom)?;
+            table.insert_binding(matching, binding);
         }
         Ok(table)
     }
@@ -330,7 +334,7 @@ impl<'de> Deserialize<'de> for RoutingTable {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Arguments, MAX_ARGUMENT_BYTES, Value};
+    use super::super::{Arguments, ExchangeType, MAX_ARGUMENT_BYTES, Value};
     use super::*;
 
     fn name(text: &str) -> Name {
@@ -364,6 +368,42 @@ mod tests {
         assert_eq!((table.binding_count, table.bytes), (0, 0));
     }
 
+    #[test]
+    fn selector_may_exceed_limit_of_arguments_and_leaves_no_index_entry() {
+        let mut table = RoutingTable::default();
+        table.declare(&name("x"), &ExchangeSpec::new(ExchangeType::JmsTopic), 1).unwrap();
+        let empty_bytes = table.bytes;
+        let mut binding = binding("x", "q", "");
+        assert!(matches!(table.bind(&binding), Err(RoutingError::Invalid(_))));
+        let selector = format!("true.{}", " ".repeat(MAX_ARGUMENT_BYTES));
+        binding.arguments.insert("rjms_erlang_selector", selector.as_str());
+        assert_eq!(table.bind(&binding), Ok(Changed::Created));
+        table.unbind(&binding);
+        assert!(table.index.is_empty());
+        assert_eq!(table.bytes, empty_bytes);
+    }
+
+    #[test]
+    fn delayed_exchange_needs_valid_type_that_cannot_change() {
+        let delayed = |kind: &str| {
+            let mut spec = ExchangeSpec::new(ExchangeType::Delayed);
+            spec.arguments.insert("x-delayed-type", kind);
+            spec
+        };
+        let mut table = RoutingTable::default();
+        for kind in ["", "x-delayed-message", "x-random"] {
+            let declared = table.declare(&name("x"), &delayed(kind), 1);
+            assert!(matches!(declared, Err(RoutingError::Invalid(_))), "{kind}");
+        }
+        assert_eq!(table.declare(&name("x"), &delayed("topic"), 1), Ok(Changed::Created));
+        assert_eq!(table.declare(&name("x"), &delayed("direct"), 1), Ok(Changed::Unchanged));
+        let replaced = table.put(&name("x"), &delayed("direct"), 1);
+        assert!(matches!(
+            replaced,
+            Err(RoutingError::Inequivalent { setting: "x-delayed-type", .. })
+        ));
+    }
+
     /// A backtracking matcher needs about 10^33 steps for the key that does not match.
     #[test]
     fn pattern_with_many_wildcards_is_matched_without_backtracking() {
@@ -384,7 +424,7 @@ mod tests {
             binding.arguments.insert("a", Value::Text("x".repeat(MAX_ARGUMENT_BYTES - 9)));
             binding
         };
-        let capacity = MAX_ROUTING_BYTES / large(0).size();
+        let capacity = MAX_ROUTING_BYTES / large(0).size(Matching::Fanout);
         for number in 0..capacity {
             table.bind(&large(number)).unwrap();
         }
