@@ -4,19 +4,12 @@ from datetime import UTC, datetime
 from decimal import Decimal
 
 import pika
-from pika.exceptions import (
-    ChannelClosedByBroker,
-    ConnectionClosedByBroker,
-    NackError,
-    ProbableAuthenticationError,
-    UnroutableError,
-)
+from pika.exceptions import NackError, ProbableAuthenticationError, UnroutableError
 
 from .fixture import NOT_FOUND, RESOURCE_LOCKED, ClusterTest, quartet_only
 
 ACCESS_REFUSED = 403
 PRECONDITION_FAILED = 406
-NOT_IMPLEMENTED = 540
 DIRECT_REPLY_TO = "amq.rabbitmq.reply-to"
 
 
@@ -55,6 +48,21 @@ class Defaults(BusyMachineTest):
             publisher.basic_publish(f"by-{kind}", "a.b.c", b"routed", matching, mandatory=True)
             ((method, _, body),) = self.receive(consumer, queue)
             self.assertEqual((method.exchange, method.routing_key, body), (f"by-{kind}", "a.b.c", b"routed"))
+
+    @quartet_only
+    def test_delayed_message_passes_selector_and_arrives_after_later_one(self):
+        consumer, publisher = self.channel(0), self.confirming_channel(1)
+        consumer.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        consumer.exchange_declare("selecting", "x-jms-topic")
+        consumer.exchange_bind("selecting", "later")
+        consumer.queue_declare("selected")
+        selector = {"rjms_erlang_selector": """{'>',{'ident',<<"size">>},10}."""}
+        consumer.queue_bind("selected", "selecting", arguments=selector)
+        for size, delay in [(11, 3_600_000), (10, 0), (12, 200)]:
+            properties = pika.BasicProperties(headers={"size": size, "x-delay": delay})
+            publisher.basic_publish("later", "", b"", properties)
+        ((_, properties, _),) = self.receive(consumer, "selected")
+        self.assertEqual(properties.headers, {"size": 12, "x-delay": -200})
 
     def test_alternate_exchange_gets_unroutable_message(self):
         channel = self.confirming_channel()
@@ -167,12 +175,6 @@ class Defaults(BusyMachineTest):
                 mistake(channel)
                 channel.queue_declare("strict", passive=True)
         self.assertEqual(connection.channel().queue_declare("strict", passive=True).method.message_count, 0)
-
-    @quartet_only
-    def test_transactions_are_reported_as_not_implemented(self):
-        with self.assertRaises((ConnectionClosedByBroker, ChannelClosedByBroker)) as raised:
-            self.channel().tx_select()
-        self.assertEqual(raised.exception.reply_code, NOT_IMPLEMENTED)
 
 
 class TokensAndTls(BusyMachineTest):

@@ -102,6 +102,18 @@ class BrokerTest(PartialScenario):
         copy = self.get("/v1/topics/copy")
         self.assertEqual((copy["retention"], copy["compact_by_key"]), ({"seconds": 3600}, True))
 
+    def test_message_above_request_limit_is_restored(self) -> None:
+        self.start_archived("broker", settings={"broker": {"max_message_bytes": 8 << 20}})
+        body = "x" * (8 << 20)
+        for path in ("/v1/queues/scans", "/v1/topics/scans"):
+            self.cluster.insist("PUT", path, {})
+            self.send("POST", f"{path}/messages", body.encode(), {"content-type": "text/plain"})
+        self.mark()
+        self.restore_into("--queue=scans", "--as=copy")
+        self.restore_into("--topic=scans", "--as=copy")
+        for messages in (self.post("/v1/queues/copy/receive", {})["messages"], self.messages("copy")):
+            self.assertEqual([message["data"] == body for message in messages], [True])
+
     def test_restored_queue_and_topic_keep_their_routing(self) -> None:
         self.start_archived("broker")
         queue, topic, relay = "/v1/queues/w1%40host", "/v1/topics/events", "/v1/topics/events/subscriptions/relay"
@@ -206,6 +218,20 @@ class BrokerTest(PartialScenario):
         warnings = str(self.restore_into("--queue=jobs")["warnings"])
         for omitted in ("ack_deadline_seconds", "team", "MaximumMessageSize", '"work"', "jobs.>"):
             self.assertIn(omitted, warnings)
+
+    def test_message_of_delayed_exchange_is_restored_with_ttl_after_its_delay(self) -> None:
+        self.start_archived("broker")
+        delayed = {"type": "x-delayed-message", "arguments": {"x-delayed-type": "fanout"}}
+        self.cluster.insist("PUT", "/v1/exchanges/later", delayed)
+        self.cluster.insist("PUT", "/v1/queues/jobs", {"message_ttl_seconds": 1})
+        self.post("/v1/exchanges/later/bindings", {"destination": "jobs"})
+        self.send_lines("/v1/exchanges/later/messages", [{"data": "reminder", "attributes": {"x-delay": "3600000"}}])
+        self.mark()
+        self.assert_counts(self.restore_into("--queue=jobs", "--as=copy"), restored=1)
+        self.send_lines("/v1/queues/copy/messages", [{"data": "expiring"}])
+        servers.wait_until("a message has expired", lambda: self.get("/v1/queues/copy")["stats"]["expired"] > 0)
+        stats = self.get("/v1/queues/copy")["stats"]
+        self.assertEqual((stats["expired"], stats["delayed"]), (1, 1))
 
     def test_later_acks_and_sources_of_dead_letters_are_restored(self) -> None:
         self.start_archived("broker")

@@ -33,6 +33,13 @@ pub enum ExchangeType {
     Topic,
     /// The message's attributes match the binding's arguments.
     Headers,
+    /// The JMS selector in the binding's argument `rjms_erlang_selector` is true.
+    #[serde(rename = "x-jms-topic")]
+    JmsTopic,
+    /// Matches like the type in the exchange's argument `x-delayed-type`, and delays a message by the
+    /// milliseconds in its attribute `x-delay`.
+    #[serde(rename = "x-delayed-message")]
+    DelayedMessage,
 }
 
 impl fmt::Display for ExchangeType {
@@ -59,7 +66,7 @@ pub struct ExchangeSpec {
     /// The exchange that receives the messages that match no binding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alternate_exchange: Option<String>,
-    /// Further arguments of an AMQP declaration.
+    /// Further arguments of an AMQP declaration, such as `x-delayed-type`.
     #[serde(skip_serializing_if = "Map::is_empty")]
     pub arguments: Map<String, Value>,
 }
@@ -135,7 +142,8 @@ pub struct BindingSpec {
     /// The key for a direct exchange, or the pattern for a topic exchange.
     #[serde(default)]
     pub routing_key: String,
-    /// For a headers exchange, the values to match and `x-match`.
+    /// For a headers exchange, the values to match and `x-match`. For an `x-jms-topic` exchange,
+    /// the selector.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub arguments: Map<String, Value>,
 }

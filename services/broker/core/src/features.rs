@@ -46,6 +46,7 @@ pub enum Feature {
     LeaderEpochs,
     Suspension,
     BulkReads,
+    PluginExchanges,
 }
 
 impl Feature {
@@ -83,6 +84,7 @@ impl Feature {
             Self::LeaderEpochs => (14, "Kafka's leader epochs"),
             Self::Suspension => (14, "suspensions"),
             Self::BulkReads => (14, "bulk reads"),
+            Self::PluginExchanges => (14, "the exchange types x-jms-topic and x-delayed-message"),
         }
     }
 
@@ -153,6 +155,7 @@ mod tests {
             (Feature::TopicDefinitions, TopicDefinition::VERSION),
             (Feature::History, Catalog::HISTORY_VERSION),
             (Feature::Exchanges, routing::VERSION),
+            (Feature::PluginExchanges, routing::PLUGIN_VERSION),
             (Feature::NumberedBatches, routing::VERSION),
             (Feature::QueueOptions, QueueOptions::VERSION),
             (Feature::Captures, capture::VERSION),

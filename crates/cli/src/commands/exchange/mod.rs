@@ -68,6 +68,10 @@ pub(crate) struct CreateArgs {
     /// Rule for matching messages with bindings. It cannot be changed later. Default: direct.
     #[arg(long = "type", value_enum, value_name = "TYPE")]
     kind: Option<TypeFlag>,
+    /// Matching rule of an x-delayed-message exchange. It cannot be changed later.
+    #[arg(long, value_name = "TYPE",
+          value_parser = ["direct", "fanout", "topic", "headers", "x-jms-topic"])]
+    delayed_type: Option<String>,
     /// Exchange that receives the messages that match no binding.
     #[arg(long, value_name = "EXCHANGE")]
     alternate_exchange: Option<String>,
@@ -100,6 +104,10 @@ enum TypeFlag {
     Topic,
     /// The message's attributes match the binding's arguments.
     Headers,
+    /// The binding's JMS selector is true for the message.
+    XJmsTopic,
+    /// Matches as --delayed-type says, and delays a message by its attribute x-delay.
+    XDelayedMessage,
 }
 
 impl From<TypeFlag> for ExchangeType {
@@ -109,6 +117,8 @@ impl From<TypeFlag> for ExchangeType {
             TypeFlag::Fanout => Self::Fanout,
             TypeFlag::Topic => Self::Topic,
             TypeFlag::Headers => Self::Headers,
+            TypeFlag::XJmsTopic => Self::JmsTopic,
+            TypeFlag::XDelayedMessage => Self::DelayedMessage,
         }
     }
 }
@@ -154,6 +164,11 @@ async fn create(
         response => http::parse(&response?)?.spec,
     };
     spec.kind = args.kind.map_or(spec.kind, Into::into);
+    if let Some(delayed_type) = args.delayed_type {
+        let is_delayed = spec.kind == ExchangeType::DelayedMessage;
+        anyhow::ensure!(is_delayed, "--delayed-type needs --type x-delayed-message");
+        spec.arguments.insert("x-delayed-type".to_owned(), delayed_type.into());
+    }
     spec.auto_delete = args.auto_delete.unwrap_or(spec.auto_delete);
     spec.internal = args.internal.unwrap_or(spec.internal);
     spec.durable = args.durable.unwrap_or(spec.durable);

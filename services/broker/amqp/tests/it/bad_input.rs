@@ -68,7 +68,7 @@ async fn invalid_message_closes_only_its_channel() {
     let mut other_user = Properties::default();
     other_user.user_id = Some("mallory".into());
     let text_cc = with_headers(FieldTable::new().with("CC", "jobs"));
-    let oversized = (Properties::default(), vec![0; (1 << 20) + 1]);
+    let oversized = (Properties::default(), vec![0; (10 << 20) + 1]);
     let invalid = [bad_expiration, other_user, text_cc].map(|properties| (properties, Vec::new()));
     for (properties, body) in invalid.into_iter().chain([oversized]) {
         client.publish(route("", "jobs"), &properties, &body).await;
@@ -82,12 +82,11 @@ async fn invalid_message_closes_only_its_channel() {
 #[tokio::test]
 async fn unsupported_feature_fails_with_540_and_reason() {
     let broker = Broker::start().await;
-    let methods: [(Method, &str); 5] = [
-        (TxSelect {}.into(), "confirm"),
+    let methods: [(Method, &str); 4] = [
         (ChannelFlow { active: false }.into(), "basic.qos"),
         (BasicRecover { requeue: false }.into(), "requeue"),
         (BasicQos { prefetch_size: 1, ..prefetch(1) }.into(), "prefetch size"),
-        (exchange("delayed", "x-delayed-message").into(), "x-delayed-message"),
+        (exchange("hashed", "x-consistent-hash").into(), "x-consistent-hash"),
     ];
     for (method, reason) in methods {
         let id = method.id();

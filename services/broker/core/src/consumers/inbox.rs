@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use erased::join_all;
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use messaging::consumers::{ConsumerSpec, Settlement};
 use messaging::ids::{Name, SessionId};
@@ -12,7 +13,7 @@ use mutex::Mutex;
 use tokio::sync::oneshot;
 
 use super::buffer::{Buffer, SharedBuffer};
-use super::mailbox::{Command, GetRequest, Subscription};
+use super::mailbox::{Command, GetRequest, Mailbox, Subscription};
 use super::{
     AckMode, ClientInfo, ConsumerId, ConsumerOptions, Disposition, Event, Fetched, Lease, Shared,
     SubscribeError,
@@ -24,6 +25,8 @@ use crate::route::ROUTE_TIMEOUT;
 /// The consumers and the unsettled messages of one channel or stream. Dropping it cancels the
 /// consumers and returns the messages.
 pub struct Inbox {
+    /// Identifies its single gets to a leader. No consumer has the same ID.
+    id: u64,
     shared: Arc<Shared>,
     buffer: SharedBuffer,
     session: SessionId,
@@ -47,7 +50,7 @@ impl Inbox {
     pub(super) fn new(shared: Arc<Shared>, session: SessionId, client: ClientInfo) -> Self {
         let buffer = Buffer::new(shared.budget.charge(), shared.router.node.memory.share());
         let buffer = Arc::new(Mutex::new(buffer));
-        Self { shared, buffer, session, client, timeout: ROUTE_TIMEOUT }
+        Self { id: shared.next_sequence(), shared, buffer, session, client, timeout: ROUTE_TIMEOUT }
     }
 
     /// Sets the time for which a call waits for the leader of a queue, for a client that cannot retry.
@@ -131,6 +134,7 @@ impl Inbox {
         let shared = self.shared.clone();
         let buffer = self.buffer.clone();
         let queue = shared.router.node.directory().queue(queue);
+        let getter = self.id;
         let timeout = self.timeout;
         Box::pin(async move {
             let queue = queue?;
@@ -138,6 +142,7 @@ impl Inbox {
             let ack = effective_ack_mode(ack, &queue);
             let (reply, replied) = oneshot::channel();
             shared.link(&queue).send(Command::Get(GetRequest {
+                getter,
                 ack,
                 buffer: buffer.clone(),
                 reply,
@@ -163,12 +168,30 @@ impl Inbox {
     /// Settles a delivery in the background, even if its consumer has ended. An unknown lease is
     /// ignored.
     pub fn settle(&self, lease: Lease, disposition: Disposition) {
-        let settlement = match disposition {
-            Disposition::Ack => Settlement::Ack,
-            Disposition::Requeue => Settlement::Requeue,
-            Disposition::Reject => Settlement::Reject,
-        };
-        self.buffer.lock().settle(lease, settlement);
+        self.buffer.lock().settle(lease, settlement_of(disposition));
+    }
+
+    /// Settles deliveries, and [flushes](Self::flush) only their queues. Resolves with false after the
+    /// timeout, or if the broker stops. The settlements may then still take effect.
+    pub fn settle_and_flush(
+        &self,
+        settlements: &[(Lease, Disposition)],
+    ) -> BoxFuture<'static, bool> {
+        let mut links: Vec<Arc<Mailbox>> = Vec::new();
+        let mut buffer = self.buffer.lock();
+        for &(lease, disposition) in settlements {
+            if let Some(link) = buffer.link_of(lease)
+                && !links.iter().any(|known| Arc::ptr_eq(known, link))
+            {
+                links.push(link.clone());
+            }
+            buffer.settle(lease, settlement_of(disposition));
+        }
+        drop(buffer);
+        let flushed = self.flush_links(&links);
+        // A link that stops completes its flushes without storing anything.
+        let stop = self.shared.router.node.stop.clone();
+        Box::pin(async move { flushed.await && !stop.is_cancelled() })
     }
 
     /// Returns the next event. While the caller does not poll, the inbox buffers a few MiB and then
@@ -181,6 +204,11 @@ impl Inbox {
     /// a timeout.
     pub fn flush(&self) -> BoxFuture<'static, ()> {
         let links = self.buffer.lock().unflushed();
+        Box::pin(self.flush_links(&links).map(drop))
+    }
+
+    /// Resolves with false after the timeout. The links then still retry in the background.
+    fn flush_links(&self, links: &[Arc<Mailbox>]) -> BoxFuture<'static, bool> {
         let flushes: Vec<_> = links
             .iter()
             .map(|link| {
@@ -190,10 +218,7 @@ impl Inbox {
             })
             .collect();
         let timeout = self.timeout;
-        Box::pin(async move {
-            // After the timeout, the links still retry in the background.
-            let _ = tokio::time::timeout(timeout, join_all(flushes)).await;
-        })
+        Box::pin(async move { tokio::time::timeout(timeout, join_all(flushes)).await.is_ok() })
     }
 
     /// Cancels all consumers, returns all unsettled messages, and then [flushes](Self::flush).
@@ -214,6 +239,14 @@ impl Inbox {
 impl Drop for Inbox {
     fn drop(&mut self) {
         self.release_all();
+    }
+}
+
+const fn settlement_of(disposition: Disposition) -> Settlement {
+    match disposition {
+        Disposition::Ack => Settlement::Ack,
+        Disposition::Requeue => Settlement::Requeue,
+        Disposition::Reject => Settlement::Reject,
     }
 }
 

@@ -42,6 +42,8 @@ pub(super) struct Subscription {
 }
 
 pub(super) struct GetRequest {
+    /// The ID of the inbox.
+    pub(super) getter: u64,
     pub(super) ack: AckMode,
     pub(super) buffer: SharedBuffer,
     pub(super) reply: oneshot::Sender<Option<Fetched>>,

@@ -73,6 +73,9 @@ pub(crate) struct UpdateLink {
     pub(super) link: LinkId,
     pub(super) update: LinkUpdate,
     pub(super) gets: usize,
+    /// The inbox of each get.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    pub(super) getters: Vec<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -95,7 +98,7 @@ impl Op for UpdateLink {
     type Reply = UpdateReply;
 
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<UpdateReply, MessageError> {
-        let Self { link, update, gets } = self;
+        let Self { link, update, gets, getters } = self;
         let has_subscriptions = !update.subscriptions.is_empty();
         if has_subscriptions {
             wait_for_returning_consumers(&ctx).await?;
@@ -115,7 +118,8 @@ impl Op for UpdateLink {
             let mut batch = LinkPoll::default();
             let mut bytes = 0;
             while batch.assignments.len() < gets && bytes < BATCH_BYTES && !reply.is_exhausted {
-                let mut next = machine.state.get_for_link(now, link)?;
+                let getter = getters.get(batch.assignments.len()).copied();
+                let mut next = machine.state.get_for_client(now, link, getter)?;
                 let size = |assignment: &Assignment| assignment.receipt.stored.size.total();
                 bytes += next.assignments.iter().map(size).sum::<u64>();
                 reply.is_exhausted = next.assignments.is_empty();

@@ -326,6 +326,13 @@ pub enum MessageError {
          used; consume or purge messages, or raise broker.max_backlog_memory_bytes, then retry"
     )]
     MemoryLimit { broker: String, limit: u64, used_bytes: u64 },
+    #[error("invalid x-delay: it must be a number of milliseconds, and at most 365 days")]
+    InvalidDelay,
+    #[error(
+        "the message has an x-delay, but its delayed exchange leads to topic `{0}`, which cannot \
+         delay messages; bind a queue instead"
+    )]
+    DelayInTopic(Name),
 }
 
 /// The partition or queue in which an error occurred. It displays as the prefix of a message.

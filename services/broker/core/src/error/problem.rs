@@ -112,6 +112,8 @@ impl MessageError {
             Self::Priority(_)
             | Self::SeveralPartitions
             | Self::NoKey(_)
+            | Self::InvalidDelay
+            | Self::DelayInTopic(_)
             | Self::Undeliverable { .. } => Code::InvalidRequest,
             Self::TooManyTopics { .. }
             | Self::TooManyKeys { .. }

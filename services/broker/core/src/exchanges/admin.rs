@@ -67,6 +67,9 @@ pub fn check_command(
     let changed = catalog.check_routing(command)?;
     if changed != Changed::Unchanged {
         Feature::Exchanges.check(catalog)?;
+        if command.has_plugin_type() {
+            Feature::PluginExchanges.check(catalog)?;
+        }
     }
     Ok(changed)
 }
@@ -170,6 +173,41 @@ impl Exchanges {
                 Err(error) => (error.into(), Failure::Permanent),
             };
             retry.next(error, failure)?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use consensus::NodeId;
+    use messaging::catalog::{BrokerRegistration, CatalogCommand};
+    use messaging::frame::{self, Records};
+    use messaging::routing::ExchangeType;
+
+    use super::*;
+
+    #[test]
+    fn plugin_type_is_rejected_until_every_broker_supports_it() {
+        let mut catalog = Catalog::default();
+        for (version, is_supported) in [(13, false), (14, true)] {
+            let announced = BrokerRegistration {
+                name: "broker-1".to_owned(),
+                client_url: "http://broker-1:1".to_owned(),
+                peer_url: "http://broker-1:2".to_owned(),
+                zone: String::new(),
+                version,
+            };
+            let register = CatalogCommand::Announce { node: NodeId(1), announced };
+            catalog.apply(&frame::encode(1, &register, &Records::default())).unwrap();
+            let declare = |kind| {
+                let spec = ExchangeSpec::new(kind);
+                check_command(
+                    &catalog,
+                    &RoutingCommand::Declare { name: "x".parse().unwrap(), spec },
+                )
+            };
+            assert!(declare(ExchangeType::Topic).is_ok());
+            assert_eq!(declare(ExchangeType::JmsTopic).is_ok(), is_supported);
         }
     }
 }

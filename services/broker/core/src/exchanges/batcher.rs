@@ -22,6 +22,7 @@ use runtime::Spawn as _;
 use tokio::time::timeout;
 
 use super::Exchanges;
+use super::delay::Delay;
 use super::direct::Position;
 use super::ticket::{Outcome, Ticket};
 use crate::error::{LogError, MessageError};
@@ -60,6 +61,7 @@ pub(super) struct PendingCopy {
     pub(super) ticket: Arc<Ticket>,
     /// The group that was bound. A re-created queue or topic does not inherit the binding.
     pub(super) group: Option<GroupId>,
+    pub(super) delay: Option<Delay>,
 }
 
 /// The batchers that have work.

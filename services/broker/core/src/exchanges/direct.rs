@@ -90,7 +90,7 @@ impl Exchanges {
             accepted_at: self.node.clock.now(),
             tally: Tally::with_callback(on_outcome, copies),
         });
-        self.enqueue(target.key, PendingCopy { ticket, group: Some(target.group) });
+        self.enqueue(target.key, PendingCopy { ticket, group: Some(target.group), delay: None });
     }
 
     /// Waits until the directory of every broker that responds has the state of `catalog`.

@@ -18,6 +18,7 @@
 mod admin;
 mod batcher;
 mod dedup_plan;
+mod delay;
 pub(crate) mod direct;
 pub(crate) mod freshness;
 mod partition_batch;
@@ -31,7 +32,7 @@ use std::sync::Arc;
 
 use messaging::frame::Envelope;
 use messaging::ids::Name;
-use messaging::routing::Destination;
+use messaging::routing::{Destination, Routed};
 use telemetry::metrics::{Counter, Registry};
 
 use crate::directory::{Directory, INTERNAL_QUEUES};
@@ -47,6 +48,7 @@ use freshness::Freshness;
 use window::BrokerWindow;
 
 pub use admin::{ExchangeError, check_command};
+pub(crate) use delay::Delays;
 pub use publisher::Publisher;
 pub use send::{ExchangeBatch, RoutedBatch};
 pub use ticket::{Confirmation, Outcome};
@@ -93,7 +95,7 @@ impl Exchanges {
     pub(crate) async fn resolve(
         &self,
         messages: &[(Route, &Envelope)],
-    ) -> Result<Vec<Vec<Destination>>, MessageError> {
+    ) -> Result<Vec<Targets>, MessageError> {
         let has_bindings = messages.iter().any(|(route, _)| matches!(route.via, Via::Exchange(_)));
         let mut directory = if has_bindings {
             self.freshness.leased_directory().await
@@ -103,16 +105,23 @@ impl Exchanges {
         let mut is_current = false;
         let mut all = Vec::with_capacity(messages.len());
         for (route, envelope) in messages {
-            let mut destinations = route.destinations(&directory, &envelope.attributes);
-            if !is_current && route.needs_read_barrier(&destinations) {
+            let mut targets = route.targets(&directory, &envelope.attributes);
+            if !is_current && route.needs_read_barrier(&targets.destinations) {
                 directory = self.freshness.catch_up().await?;
                 is_current = true;
-                destinations = route.destinations(&directory, &envelope.attributes);
+                targets = route.targets(&directory, &envelope.attributes);
             }
-            all.push(destinations);
+            all.push(targets);
         }
         Ok(all)
     }
+}
+
+/// The queues and topics that receive a message.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Targets {
+    pub(crate) destinations: Vec<Destination>,
+    pub(crate) delays: Delays,
 }
 
 /// The address of a published message.
@@ -136,15 +145,13 @@ pub enum Via {
 impl Route {
     /// Returns the distinct queues and topics for a message with these attributes, all of which are
     /// in `directory`. A missing exchange has none.
-    pub(crate) fn destinations(
-        &self,
-        directory: &Directory,
-        attributes: &[(String, String)],
-    ) -> Vec<Destination> {
+    fn targets(&self, directory: &Directory, attributes: &[(String, String)]) -> Targets {
         let namespace = match &self.via {
             Via::Exchange(name) => {
                 let headers = || amqp::attribute_headers(attributes);
-                return directory.routing.route(name, &self.keys, &headers);
+                let Routed { destinations, delayed, .. } =
+                    directory.routing.route_with_delays(name, &self.keys, &headers);
+                return Targets { destinations, delays: Delays::new(delayed, attributes) };
             }
             Via::Default { namespace } => namespace,
         };
@@ -159,7 +166,7 @@ impl Route {
         }
         destinations.sort_unstable();
         destinations.dedup();
-        destinations
+        Targets { destinations, delays: Delays::default() }
     }
 
     /// Returns true if a newer directory could add to `destinations`, although this one has every

@@ -13,9 +13,10 @@ use messaging::routing::Destination;
 use mutex::Mutex;
 
 use super::batcher::{BatcherKey, PendingCopy};
+use super::delay::Delay;
 use super::ticket::{Confirmation, Outcome, Tally, Ticket};
 use super::window::Window;
-use super::{Exchanges, Route, Via};
+use super::{Exchanges, Route, Targets, Via};
 use crate::directory::Directory;
 use crate::encoding::message::{Creator, NewJob, NewMessage};
 use crate::error::MessageError;
@@ -64,8 +65,8 @@ impl Publisher {
         }
         if !needs_lease(&ticket) || shared.exchanges.freshness.has_lease() {
             let directory = shared.exchanges.node.directory();
-            if let Some(destinations) = certain_destinations(&directory, &ticket) {
-                shared.enqueue(&directory, ticket, destinations);
+            if let Some(targets) = certain_targets(&directory, &ticket) {
+                shared.enqueue(&directory, ticket, targets);
                 return confirmation;
             }
         }
@@ -130,8 +131,8 @@ impl Shared {
             // The result of the read barrier, once a message has needed it.
             let mut barrier: Option<Result<(), Arc<MessageError>>> = None;
             for ticket in tickets {
-                if let Some(destinations) = certain_destinations(&directory, &ticket) {
-                    self.enqueue(&directory, ticket, destinations);
+                if let Some(targets) = certain_targets(&directory, &ticket) {
+                    self.enqueue(&directory, ticket, targets);
                     continue;
                 }
                 if barrier.is_none() {
@@ -159,19 +160,24 @@ impl Shared {
         if let Err(outcome) = check_exchange(directory, &ticket.route) {
             return ticket.tally.record(&outcome);
         }
-        let destinations = ticket.route.destinations(directory, &ticket.record.envelope.attributes);
-        if destinations.is_empty() {
+        let targets = ticket.route.targets(directory, &ticket.record.envelope.attributes);
+        if targets.destinations.is_empty() {
             self.exchanges.unroutable.inc();
         }
-        self.enqueue(directory, ticket, destinations);
+        self.enqueue(directory, ticket, targets);
     }
 
-    fn enqueue(&self, directory: &Directory, mut ticket: Ticket, destinations: Vec<Destination>) {
+    fn enqueue(&self, directory: &Directory, mut ticket: Ticket, targets: Targets) {
+        let Targets { destinations, delays } = targets;
+        if let Err(error) = delays.check() {
+            return ticket.tally.record(&Outcome::Rejected(Arc::new(error)));
+        }
         ticket.tally.expect(destinations.len());
         let ticket = Arc::new(ticket);
         for destination in destinations {
+            let delay = delays.of(&destination).unwrap_or_default();
             let found = match destination {
-                Destination::Queue(name) => queue_copy(directory, name, &ticket),
+                Destination::Queue(name) => queue_copy(directory, name, &ticket, delay),
                 Destination::Topic(name) => self.topic_copy(directory, name, &ticket),
                 _ => None,
             };
@@ -195,7 +201,7 @@ impl Shared {
             None => self.partition_seed % topic.partition_count(),
         };
         let group = topic.partition(number).ok()?.id();
-        let copy = PendingCopy { ticket: ticket.clone(), group: Some(group) };
+        let copy = PendingCopy { ticket: ticket.clone(), group: Some(group), delay: None };
         Some((BatcherKey::Partition(name, number), copy))
     }
 }
@@ -204,12 +210,13 @@ fn queue_copy(
     directory: &Directory,
     name: Name,
     ticket: &Arc<Ticket>,
+    delay: Option<Delay>,
 ) -> Option<(BatcherKey, PendingCopy)> {
     let group = match ticket.route.via {
         Via::Exchange(_) => Some(directory.queues.get(&name)?.id()),
         Via::Default { .. } => None,
     };
-    Some((BatcherKey::Queue(name), PendingCopy { ticket: ticket.clone(), group }))
+    Some((BatcherKey::Queue(name), PendingCopy { ticket: ticket.clone(), group, delay }))
 }
 
 /// The default exchange has no bindings that could be outdated.
@@ -218,11 +225,11 @@ const fn needs_lease(ticket: &Ticket) -> bool {
 }
 
 /// Returns `None` if the message needs a read barrier.
-fn certain_destinations(directory: &Directory, ticket: &Ticket) -> Option<Vec<Destination>> {
+fn certain_targets(directory: &Directory, ticket: &Ticket) -> Option<Targets> {
     let route = &ticket.route;
     check_exchange(directory, route).ok()?;
-    let destinations = route.destinations(directory, &ticket.record.envelope.attributes);
-    (!route.needs_read_barrier(&destinations)).then_some(destinations)
+    let targets = route.targets(directory, &ticket.record.envelope.attributes);
+    (!route.needs_read_barrier(&targets.destinations)).then_some(targets)
 }
 
 fn check_exchange(directory: &Directory, route: &Route) -> Result<(), Outcome> {

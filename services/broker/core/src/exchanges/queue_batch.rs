@@ -1,5 +1,6 @@
 //! Stores the batch of a batcher in a queue.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use messaging::frame::{self, Records};
@@ -66,11 +67,14 @@ impl Exchanges {
         let accepted_at = copies[0].ticket.accepted_at;
         let mut records = Records::with_capacity(copies.iter().map(|copy| copy.ticket.bytes).sum());
         let mut messages = Vec::with_capacity(copies.len());
-        for PendingCopy { ticket, .. } in copies {
-            records.push(&ticket.record.envelope, &ticket.record.body);
+        for PendingCopy { ticket, delay, .. } in copies {
+            let mut envelope = Cow::Borrowed(&ticket.record.envelope);
+            let deferral = delay.map(|delay| delay.apply(&mut envelope.to_mut().attributes));
+            let delay_ms = deferral.or(ticket.outgoing.delay_ms);
+            records.push(&envelope, &ticket.record.body);
             let size = *records.sizes.last().expect("a record was just pushed");
             let priority = queue.priority_level(ticket.outgoing.priority);
-            messages.push(Outgoing { size, priority, ..ticket.outgoing.clone() });
+            messages.push(Outgoing { size, priority, delay_ms, ..ticket.outgoing.clone() });
         }
         let _storage_permit =
             self.storage_limiter.admit_to_queue(&queue.name, records.len()).await?;

@@ -10,7 +10,7 @@ use messaging::ids::{Name, stable_hash};
 use messaging::routing::{Destination, RoutingError};
 
 use super::batcher::UNPACED_COPIES;
-use super::{ExchangeError, Exchanges, Route, Via};
+use super::{Delays, ExchangeError, Exchanges, Route, Targets, Via};
 use crate::directory::{Directory, QueueHandle, TopicHandle};
 use crate::encoding::amqp;
 use crate::encoding::message::{Creator, NewJob, NewMessage};
@@ -36,6 +36,8 @@ pub struct RoutedBatch {
     jobs: Vec<NewJob>,
     /// The positions in `jobs` of the messages for each destination.
     copies: BTreeMap<Destination, Vec<usize>>,
+    /// The delays of each job.
+    delays: Vec<Delays>,
     unroutable: usize,
 }
 
@@ -52,9 +54,12 @@ impl RoutedBatch {
 
     fn route_with(&mut self, directory: &Directory) {
         self.copies.clear();
+        self.delays.clear();
         self.unroutable = 0;
         for (position, job) in self.jobs.iter().enumerate() {
-            let destinations = self.route.destinations(directory, &job.message.attributes);
+            let Targets { destinations, delays } =
+                self.route.targets(directory, &job.message.attributes);
+            self.delays.push(delays);
             self.unroutable += usize::from(destinations.is_empty());
             for destination in destinations {
                 self.copies.entry(destination).or_default().push(position);
@@ -66,7 +71,11 @@ impl RoutedBatch {
     /// destination stores it.
     fn check(&self, directory: &Directory) -> Result<(), MessageError> {
         for (destination, positions) in &self.copies {
-            for job in positions.iter().map(|position| &self.jobs[*position]) {
+            for position in positions {
+                if self.delays[*position].of(destination)?.is_some() {
+                    continue;
+                }
+                let job = &self.jobs[*position];
                 match destination {
                     Destination::Queue(name) => check_deliverable(&*directory.queue(name)?, job)?,
                     Destination::Topic(name) => {
@@ -107,8 +116,12 @@ impl RoutedBatch {
     }
 
     fn for_queue(&self, queue: &QueueHandle, positions: &[usize]) -> Vec<NewJob> {
+        let destination = Destination::Queue(queue.name.clone());
         let copy = |position: &usize| {
-            let job = self.jobs[*position].clone();
+            let mut job = self.jobs[*position].clone();
+            if let Ok(Some(delay)) = self.delays[*position].of(&destination) {
+                job.delay_ms = Some(delay.apply(&mut job.message.attributes));
+            }
             NewJob { priority: queue.priority_level(job.priority), ..job }
         };
         positions.iter().map(copy).collect()
@@ -138,7 +151,8 @@ impl Exchanges {
             }
             let route = Route { via: Via::Exchange(exchange.clone()), keys: vec![routing_key] };
             let copies = BTreeMap::new();
-            let mut routed = RoutedBatch { exchange, route, jobs, copies, unroutable: 0 };
+            let mut routed =
+                RoutedBatch { exchange, route, jobs, copies, delays: Vec::new(), unroutable: 0 };
             let mut directory = self.freshness.leased_directory().await;
             routed.route_with(&directory);
             if routed.unroutable > 0 {

@@ -63,6 +63,6 @@ impl DeadLetterMove {
             dead_lettered: true,
             ..Outgoing::default()
         };
-        MovedMessage { record: Record { envelope, body }, outgoing }
+        MovedMessage::new(Record { envelope, body }, outgoing)
     }
 }

@@ -25,7 +25,7 @@ use crate::delivery::settle::wake;
 use crate::directory::{GroupVersion, PartitionHandle};
 use crate::encoding::amqp;
 use crate::error::{LogError, MessageError};
-use crate::exchanges::{Exchanges, Route, Via};
+use crate::exchanges::{Exchanges, Route, Targets, Via};
 use crate::route::OpContext;
 use crate::storage::log::{Locations, PartitionMessage};
 use crate::storage::partition_waiters::Audience;
@@ -157,7 +157,9 @@ impl MoveSource for Forwarder {
         }
         let directory = node.directory();
         let mut messages = Vec::with_capacity(moved.len());
-        for ((id, message), mut destinations) in moved.into_iter().zip(resolved) {
+        for ((id, mut message), targets) in moved.into_iter().zip(resolved) {
+            let Targets { mut destinations, delays } = targets;
+            message.delays = delays;
             destinations.retain(|destination| !has_left(&message.record, destination));
             let sinks = Sink::all(&directory, &destinations, &message);
             messages.push((id, Routing::to(message, sinks)));
@@ -268,7 +270,7 @@ impl Forwarder {
         let source = self.subscription.source_of(message.offset);
         let outgoing = Outgoing { source: Some(source), ..Outgoing::default() };
         let route = Route { via: Via::Exchange(forward.exchange.clone()), keys: vec![key] };
-        (route, MovedMessage { record, outgoing })
+        (route, MovedMessage::new(record, outgoing))
     }
 }
 

@@ -53,7 +53,7 @@
 //! | --- | --- | --- | --- |
 //! | It is full, or has no leader | waits | waits | A task waits. A synchronous redrive leaves the message. |
 //! | A storage limit that covers it is reached | waits, unless the limit also covers the source | waits | as a dead letter |
-//! | A topic can never accept the message | waits for a change of the settings | counts a failed delivery | |
+//! | It can never accept the message or its `x-delay` | waits for a change of the settings | counts a failed delivery | |
 //! | The exchange is missing | is unroutable | waits | |
 //! | No binding matches, or the destination was deleted | is unroutable | is counted as unroutable | stays in its queue |
 //! | The message would circle forever | is discarded and counted | skips that topic | |

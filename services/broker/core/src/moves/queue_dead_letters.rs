@@ -11,7 +11,6 @@ use messaging::queue::{
     CyclicSend, DeadLetterCause, DeadLetterExchange, Declaration, OutboxCommand, Queue,
     QueueCommand, QueueControl, QueueOptions, QueuedMessage, SettleReason, Source,
 };
-use messaging::routing::Destination;
 use telemetry::trace::Span;
 
 use super::dead_letter::{DeadLetterMove, JOB_NAME, NO_DEAD_LETTER_QUEUE};
@@ -21,7 +20,7 @@ use super::{MoverHandle, cycle};
 use crate::directory::QueueHandle;
 use crate::encoding::amqp::{self, Death, Metadata};
 use crate::error::MessageError;
-use crate::exchanges::{Exchanges, Route, Via};
+use crate::exchanges::{Exchanges, Route, Targets, Via};
 use crate::losses::LossKind;
 use crate::queues::{lifetime, outbox};
 use crate::route::{OnFullDisk, OpContext};
@@ -178,8 +177,9 @@ impl QueueDeadLetters {
         let keeps_unroutable =
             options.declaration.as_ref().is_some_and(Declaration::keeps_unroutable_dead_letters);
         let directory = self.ctx.node().directory();
-        let route = |(message, destinations): (MovedMessage, Vec<Destination>)| {
-            let mut sinks = Sink::all(&directory, &destinations, &message);
+        let route = |(mut message, targets): (MovedMessage, Targets)| {
+            message.delays = targets.delays;
+            let mut sinks = Sink::all(&directory, &targets.destinations, &message);
             if sinks.is_empty() && keeps_unroutable {
                 return Routing::Wait(format!(
                     "exchange `{}` has no route for a dead letter",
@@ -187,10 +187,15 @@ impl QueueDeadLetters {
                 ));
             }
             sinks.retain(|sink| match sink {
-                Sink::RoutedQueue(queue) => !amqp::is_cycle(
-                    &message.record.envelope,
-                    without_namespace(&queue.name, namespace),
-                ),
+                // A message is delayed only once, so its next round ends the cycle.
+                Sink::RoutedQueue(queue)
+                    if matches!(message.delays.of(&sink.destination()), Ok(None)) =>
+                {
+                    !amqp::is_cycle(
+                        &message.record.envelope,
+                        without_namespace(&queue.name, namespace),
+                    )
+                }
                 _ => true,
             });
             Routing::to(message, sinks)
@@ -203,7 +208,7 @@ impl QueueDeadLetters {
         messages: &[MovedMessage],
         exchange: &str,
         namespace: &str,
-    ) -> Result<Vec<Vec<Destination>>, MessageError> {
+    ) -> Result<Vec<Targets>, MessageError> {
         let shown = if exchange.is_empty() { "amq.default" } else { exchange };
         let name = Name::extended(format!("{namespace}{shown}"));
         if let Ok(name) = &name {
@@ -213,7 +218,7 @@ impl QueueDeadLetters {
             _ if exchange.is_empty() => Via::Default { namespace: namespace.to_owned() },
             Ok(name) => Via::Exchange(name),
             // No exchange has an invalid name.
-            Err(_) => return Ok(vec![Vec::new(); messages.len()]),
+            Err(_) => return Ok(vec![Targets::default(); messages.len()]),
         };
         let mut routes = Vec::with_capacity(messages.len());
         for message in messages {

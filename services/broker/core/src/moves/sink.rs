@@ -13,7 +13,7 @@ use messaging::routing::Destination;
 use crate::directory::{Directory, QueueHandle, TopicHandle};
 use crate::encoding::amqp;
 use crate::error::{LogError, MessageError};
-use crate::exchanges::Exchanges;
+use crate::exchanges::{Delays, Exchanges};
 use crate::queues::send;
 use crate::route::{Deduplication, Router};
 use crate::storage::log::record_bytes;
@@ -29,9 +29,23 @@ pub(super) struct MovedMessage {
     pub(super) record: Record,
     /// Its `size` is set when the record is encoded.
     pub(super) outgoing: Outgoing,
+    pub(super) delays: Delays,
 }
 
 impl MovedMessage {
+    pub(super) fn new(record: Record, outgoing: Outgoing) -> Self {
+        Self { record, outgoing, delays: Delays::default() }
+    }
+
+    /// Returns the message as a destination stores it.
+    fn copy_for(&self, destination: &Destination) -> Result<Self, MessageError> {
+        let mut copy = Self::new(self.record.clone(), self.outgoing.clone());
+        if let Some(delay) = self.delays.of(destination)? {
+            copy.outgoing.delay_ms = Some(delay.apply(&mut copy.record.envelope.attributes));
+        }
+        Ok(copy)
+    }
+
     pub(super) fn source(&self) -> Source {
         self.outgoing.source.expect("a moved message names its source")
     }
@@ -84,6 +98,15 @@ impl Sink {
         }
     }
 
+    pub(super) fn destination(&self) -> Destination {
+        match self {
+            Self::NamedQueue(queue) | Self::RoutedQueue(queue) => {
+                Destination::Queue(queue.name.clone())
+            }
+            Self::Partition { topic, .. } => Destination::Topic(topic.name.clone()),
+        }
+    }
+
     /// Stores as many of the messages as fit. They come from the queue or topic `from`.
     pub(super) async fn store(
         &self,
@@ -112,8 +135,32 @@ impl Sink {
         messages: &[Arc<MovedMessage>],
         cyclic: Option<CyclicSend>,
     ) -> MoveProgress {
-        let mut copies: Vec<_> =
-            messages.iter().map(|message| MovedMessage::clone(message)).collect();
+        let destination = self.destination();
+        let mut copies = Vec::with_capacity(messages.len());
+        let mut rejection = None;
+        for message in messages {
+            match message.copy_for(&destination) {
+                Ok(copy) => copies.push(copy),
+                Err(error) => {
+                    rejection = Some(error);
+                    break;
+                }
+            }
+        }
+        if copies.is_empty() {
+            return MoveProgress { count: 0, error: rejection };
+        }
+        let progress = self.store_accepted(exchanges, from, copies, cyclic).await;
+        MoveProgress { count: progress.count, error: progress.error.or(rejection) }
+    }
+
+    async fn store_accepted(
+        &self,
+        exchanges: &Exchanges,
+        from: &Name,
+        mut copies: Vec<MovedMessage>,
+        cyclic: Option<CyclicSend>,
+    ) -> MoveProgress {
         match self {
             Self::Partition { topic, number } => {
                 store_in_partition(&exchanges.topics, from, topic, *number, &copies).await
@@ -221,7 +268,7 @@ impl MovedSend {
     /// Encodes the leading messages.
     fn new<'a>(moved: impl Iterator<Item = &'a MovedMessage>) -> Self {
         let mut send = Self::default();
-        for MovedMessage { record, outgoing } in moved {
+        for MovedMessage { record, outgoing, .. } in moved {
             send.records.push(&record.envelope, &record.body);
             let size = *send.records.sizes.last().expect("a record was just pushed");
             send.messages.push(Outgoing { size, ..outgoing.clone() });
@@ -282,6 +329,8 @@ pub(super) const fn is_permanent(error: &MessageError) -> bool {
             | MessageError::ExceedsBatchSize { .. }
             | MessageError::ExceedsRetention { .. }
             | MessageError::ExceedsCapacity { .. }
+            | MessageError::InvalidDelay
+            | MessageError::DelayInTopic(_)
     )
 }
 

@@ -66,6 +66,8 @@ pub(crate) struct JobExtension {
     pub(crate) is_ungrouped: bool,
     /// The priority in its dead-letter note, which the encoding of a [`Record`] omits.
     pub(crate) original_priority: Option<u8>,
+    /// A delayed exchange has set the due time, at which the queue's TTL starts.
+    pub(crate) is_deferred: bool,
 }
 
 /// Groups the messages of a partition or queue into batches.
@@ -155,6 +157,7 @@ pub async fn queue(
             let extension = JobExtension {
                 has_source: stored.source.is_some(),
                 is_ungrouped: stored.group.is_none(),
+                is_deferred: messaging::queue::deferral::was_deferred(&stored),
                 original_priority: record
                     .envelope
                     .dead_letter

@@ -9,7 +9,7 @@ use messaging::config::Start;
 use messaging::frame::{self, DeadLetterNote, Record, Records};
 use messaging::ids::{Name, stable_hash};
 use messaging::partition::Producer;
-use messaging::queue::{Outgoing, QueueCommand, Source};
+use messaging::queue::{Outgoing, QueueCommand, Source, deferral};
 use serde::de::DeserializeOwned;
 
 use super::extract::{ExtractedJob, JobExtension};
@@ -17,7 +17,9 @@ use crate::broker::Broker;
 use crate::catalog::configure::confirm_gap;
 use crate::delivery::long_poll::WaitLimit;
 use crate::directory::Directory;
+use crate::encoding::amqp;
 use crate::error::MessageError;
+use crate::features::Feature;
 use crate::moves::redrive::RedriveTo;
 use crate::queues::send::propose;
 use crate::route::Deduplication;
@@ -132,7 +134,7 @@ pub async fn into_queue(
     let now_ms = broker.node.now_ms();
     let mut records = Records::with_capacity(0);
     let mut messages = Vec::with_capacity(jobs.len());
-    for ExtractedJob { id, priority, due_ms, ttl_ms, record } in jobs {
+    for ExtractedJob { id, priority, due_ms, mut ttl_ms, record } in jobs {
         let Record { mut envelope, body } = record;
         let hash = |text: &str| stable_hash(text.as_bytes());
         let extension = extensions.next().unwrap_or_default();
@@ -143,14 +145,20 @@ pub async fn into_queue(
             let source_id = hash(dedup_prefix).wrapping_add(id.0) | RESTORED_ID_BIT;
             source = live_source(&directory, note, source_id).filter(|_| extension.has_source);
         }
+        let mut delay_ms = broker.node.skew().to_service(due_ms).saturating_sub(now_ms);
+        if extension.is_deferred && directory.supports(Feature::PluginExchanges) {
+            ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(delay_ms));
+            delay_ms = deferral::encode(delay_ms);
+        }
+        let group = envelope.key.as_deref().filter(|_| !extension.is_ungrouped);
         records.push(&envelope, &body);
         messages.push(Outgoing {
             size: *records.sizes.last().expect("a record was just pushed"),
             priority,
-            delay_ms: Some(broker.node.skew().to_service(due_ms).saturating_sub(now_ms)),
+            delay_ms: Some(delay_ms),
             ttl_ms,
             dedup_id: Some(format!("{dedup_prefix}{}", id.0)),
-            group: envelope.key.as_deref().filter(|_| !extension.is_ungrouped).map(hash),
+            group: group.map(|key| amqp::group_of(key, &envelope.attributes)),
             source,
             dead_lettered: source.is_some(),
             correlation: envelope.attribute(CORRELATION_ID).map(hash),

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use messaging::config::QueueConfig;
 use messaging::frame::{self, RecordSize, Records};
 use messaging::ids::{Name, stable_hash};
-use messaging::queue::{Outgoing, QueueCommand, QueueReply, SendRejection, SendReply};
+use messaging::queue::{Outgoing, QueueCommand, QueueReply, SendRejection, SendReply, deferral};
 
 use super::Queues;
 use crate::directory::QueueHandle;
+use crate::encoding::amqp;
 use crate::encoding::message::{Creator, NewJob};
 use crate::error::{LogError, MessageError};
 use crate::idempotency::{PublishKey, keyed_payload};
@@ -107,8 +108,11 @@ impl Queues {
     }
 }
 
-/// Rejects a message that would expire before it is due.
+/// Rejects a message that would expire before it is due, which a deferred one cannot.
 pub fn check_deliverable(queue: &QueueHandle, job: &NewJob) -> Result<(), MessageError> {
+    if deferral::decode(job.delay_ms).is_some() {
+        return Ok(());
+    }
     let checked = queue.entry.config.check_deliverable(job.delay_ms, job.ttl_ms);
     checked.map_err(|cause| MessageError::Undeliverable { queue: queue.name.clone(), cause })
 }
@@ -143,7 +147,7 @@ fn outgoing(mut job: NewJob, creator: &Creator, records: &mut Records) -> Outgoi
 pub(crate) fn take_options(job: &mut NewJob) -> Outgoing {
     let correlation = job.correlation_id.as_deref().map(|id| stable_hash(id.as_bytes()));
     job.message.set_correlation_id(job.correlation_id.take());
-    let group = job.message.key.as_deref().map(|group| stable_hash(group.as_bytes()));
+    let group = job.message.key.as_deref().map(|key| amqp::group_of(key, &job.message.attributes));
     Outgoing {
         size: RecordSize::default(),
         priority: job.priority,

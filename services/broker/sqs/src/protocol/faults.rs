@@ -118,6 +118,8 @@ impl From<MessageError> for Fault {
             | MessageError::ExceedsCapacity { .. }
             | MessageError::IdempotencyMismatch
             | MessageError::Undeliverable { .. }
+            | MessageError::InvalidDelay
+            | MessageError::DelayInTopic(_)
             | MessageError::ExceedsRetention { .. }
             | MessageError::ExceedsBatchSize { .. }
             | MessageError::OffsetOutOfRange { .. } => {

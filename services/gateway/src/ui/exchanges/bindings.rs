@@ -103,6 +103,10 @@ pub(super) fn form(exchange: &Exchange) -> Markup {
                 ExchangeType::Headers => {
                     label { "Arguments (JSON)" input name="arguments" placeholder=r#"{"region": "eu"}"# autocomplete="off"; }
                 }
+                ExchangeType::JmsTopic | ExchangeType::DelayedMessage => {
+                    label { "Binding key" input name="routing_key" autocomplete="off"; }
+                    label { "Arguments (JSON)" input name="arguments" autocomplete="off"; }
+                }
                 _ => { label { "Binding key" input name="routing_key" autocomplete="off"; } }
             }
             button { "Bind" }

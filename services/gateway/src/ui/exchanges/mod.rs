@@ -46,8 +46,9 @@ pub(super) async fn list(
                 label { "New exchange" input name="name" required autocomplete="off"; }
                 label {
                     "Type"
-                    select name="type" { @for kind in ["direct", "fanout", "topic", "headers"] { option { (kind) } } }
+                    select name="type" { @for kind in ["direct", "fanout", "topic", "headers", "x-jms-topic"] { option { (kind) } } }
                 }
+                label.check { input type="checkbox" name="delayed" value="yes"; "Delay messages by x-delay" }
                 button { "Create" }
             }
         }
@@ -159,7 +160,12 @@ fn publish_form(name: &str) -> Markup {
 
 pub(super) async fn create(context: PageContext, form: Form) -> Result<Response, Problem> {
     let name = form.get("name").trim();
-    let settings = Payload::json(json!({ "type": form.get("type") }).to_string());
+    let kind = form.get("type");
+    let settings = match form.get("delayed") {
+        "yes" => json!({ "type": "x-delayed-message", "arguments": { "x-delayed-type": kind } }),
+        _ => json!({ "type": kind }),
+    };
+    let settings = Payload::json(settings.to_string());
     let done = context.create(SERVICE, &path_of(name), settings).await?;
     Ok(redirect_with_flash(&paths::exchange(name), done, 0))
 }

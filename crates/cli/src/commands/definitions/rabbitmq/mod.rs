@@ -15,7 +15,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 pub(super) use self::format::is_definitions;
 use self::format::{BindingEntry, Entry, ExchangeEntry, Export, QueueEntry, Sections};
@@ -24,11 +24,15 @@ use self::policies::Policies;
 use super::file::{Document, FileError};
 use super::{Definition, Kind};
 
-const EXCHANGE_TYPES: [&str; 4] = ["direct", "fanout", "topic", "headers"];
+/// The matching rules that the broker has.
+const EXCHANGE_TYPES: [&str; 5] = ["direct", "fanout", "topic", "headers", "x-jms-topic"];
 /// The exchanges that every virtual host has. The empty name is the default exchange.
 const BUILT_IN_EXCHANGES: [&str; 6] =
     ["", "amq.direct", "amq.fanout", "amq.topic", "amq.headers", "amq.match"];
 const RESERVED_PREFIX: &str = "amq.";
+/// The argument with which the broker keeps other virtual hosts from declaring the same name.
+const OWNER_ARGUMENT: &str = "x-quartet-virtual-host";
+const QUEUE_TYPE_ARGUMENT: &str = "x-queue-type";
 
 /// The result of a translation.
 pub(super) struct Import {
@@ -94,6 +98,14 @@ impl Resource {
         namespace(&self.virtual_host) + &self.name
     }
 
+    /// Adds the virtual host to the arguments, if another one could form the same full name.
+    fn claim(&self, mut arguments: Map<String, Value>) -> Map<String, Value> {
+        if self.full_name().contains('.') {
+            arguments.insert(OWNER_ARGUMENT.to_owned(), self.virtual_host.as_str().into());
+        }
+        arguments
+    }
+
     fn is_built_in(&self) -> bool {
         self.kind == Kind::EXCHANGE.name && BUILT_IN_EXCHANGES.contains(&self.name.as_str())
     }
@@ -123,13 +135,19 @@ impl Importer<'_> {
             return Ok(());
         }
         let mut declaration = json!({ "durable": queue.durable, "auto_delete": queue.auto_delete });
-        if !queue.arguments.is_empty() {
-            declaration["arguments"] = queue.arguments.clone().into();
+        let arguments = resource.claim(queue.arguments.clone());
+        if !arguments.is_empty() {
+            declaration["arguments"] = arguments.into();
         }
         if entry.virtual_host != "/" {
             declaration["namespace"] = namespace(&entry.virtual_host).into();
         }
-        let overrides = self.policies.queue_arguments(entry, queue_type)?;
+        let mut overrides = self.policies.queue_arguments(entry, queue_type)?;
+        // The type can come from another field, or from the virtual host.
+        let declared_type = queue.arguments.get(QUEUE_TYPE_ARGUMENT).and_then(Value::as_str);
+        if queue_type == "quorum" && declared_type != Some(queue_type) {
+            overrides.insert(QUEUE_TYPE_ARGUMENT.to_owned(), queue_type.into());
+        }
         if !overrides.is_empty() {
             declaration["overrides"] = overrides.into();
         }
@@ -147,8 +165,14 @@ impl Importer<'_> {
             self.skipped.insert(resource);
             return Ok(());
         }
-        if !EXCHANGE_TYPES.contains(&exchange.kind.as_str()) {
-            let reason = format!("the type {} comes from a plugin", exchange.kind);
+        let delayed_type = exchange.arguments.get("x-delayed-type").and_then(Value::as_str);
+        let rule = match exchange.kind.as_str() {
+            // The broker reports a missing argument.
+            "x-delayed-message" => delayed_type,
+            kind => Some(kind),
+        };
+        if let Some(rule) = rule.filter(|rule| !EXCHANGE_TYPES.contains(rule)) {
+            let reason = format!("the type {rule} comes from a plugin");
             self.skip(resource, &reason);
             return Ok(());
         }
@@ -162,8 +186,8 @@ impl Importer<'_> {
         if exchange.internal {
             settings["internal"] = true.into();
         }
-        let mut arguments = exchange.arguments.clone();
-        if let Some(alternate) = arguments.remove("alternate-exchange") {
+        let mut arguments = resource.claim(exchange.arguments.clone());
+        if let Some(alternate) = arguments.remove("alternate-exchange").filter(|name| name != "") {
             // The broker rejects a value of another type, and names the setting.
             settings["alternate_exchange"] = match alternate.as_str() {
                 Some(name) => (namespace(&entry.virtual_host) + name).into(),

@@ -47,7 +47,11 @@ fn cluster_export_maps_virtual_hosts_to_prefixes() {
         "queue w1@host.celery.pidbox",
     ];
     assert_eq!(labels(&import), expected);
-    let exchange = json!({ "type": "headers", "alternate_exchange": "shop.amq.fanout" });
+    let exchange = json!({
+        "type": "headers",
+        "alternate_exchange": "shop.amq.fanout",
+        "arguments": { "x-quartet-virtual-host": "shop" },
+    });
     assert_eq!(settings(&import, "exchange shop.Shop:Carts"), &exchange);
     assert_eq!(settings(&import, "queue shop.carts")["declare"]["namespace"], "shop.");
     let from_policies = json!({ "x-dead-letter-exchange": "dlx", "x-max-length": 1000 });
@@ -117,6 +121,12 @@ fn only_matching_policy_with_highest_priority_applies() {
 }
 
 #[test]
+fn quorum_type_of_virtual_host_reaches_broker() {
+    let sections = json!({ "vhosts": [{ "name": "/", "default_queue_type": "quorum" }] });
+    assert_eq!(overrides(&json!({}), sections), json!({ "x-queue-type": "quorum" }));
+}
+
+#[test]
 fn lowest_limit_counts_and_other_arguments_precede_policy() {
     let definition = json!({
         "max-length": 5, "message-ttl": 50, "dead-letter-exchange": "b", "delivery-limit": 3,
@@ -139,9 +149,27 @@ fn handwritten_file_may_omit_fields_and_bind_existing_queue() {
 }
 
 #[test]
+fn delayed_and_selector_exchanges_are_imported_with_their_bindings() {
+    let delayed = |name: &str, rule: &str| json!({ "name": name, "type": "x-delayed-message", "arguments": { "x-delayed-type": rule } });
+    let selecting = json!({ "name": "jms", "type": "x-jms-topic" });
+    let file = json!({
+        "exchanges": [delayed("later", "topic"), delayed("hashed", "x-consistent-hash"), selecting],
+        "bindings": [{ "source": "later", "destination": "jms", "destination_type": "exchange" }],
+    });
+    let import = try_import(&file.to_string(), None).unwrap();
+    assert_eq!(
+        labels(&import),
+        ["binding later -> exchange jms", "exchange jms", "exchange later"]
+    );
+    let Omissions(omissions) = import.omissions;
+    let names: Vec<_> = omissions.iter().map(|omission| &omission.name).collect();
+    assert_eq!(names, ["hashed"]);
+}
+
+#[test]
 fn dead_letters_to_plugin_exchange_are_named() {
     let file = json!({
-        "exchanges": [{ "name": "later", "type": "x-delayed-message" }],
+        "exchanges": [{ "name": "later", "type": "x-consistent-hash" }],
         "queues": [{ "name": "q", "arguments": { "x-dead-letter-exchange": "later" } }],
     });
     let Omissions(omissions) = try_import(&file.to_string(), None).unwrap().omissions;

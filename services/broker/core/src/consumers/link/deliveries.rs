@@ -74,7 +74,14 @@ impl Link {
             };
             accepted += 1;
             let buffer = buffer.clone();
-            self.insert(LinkLease { ack_id, consumer: Some(id), buffer, lease, timeout });
+            self.insert(LinkLease {
+                ack_id,
+                consumer: Some(id),
+                holder: id.0,
+                buffer,
+                lease,
+                timeout,
+            });
         }
         locked.finish_offers(id);
         if let Some(consumer) = self.consumers.get_mut(&id) {
@@ -84,7 +91,7 @@ impl Link {
 
     /// Passes a message to the caller of a get. `ready` messages remain in the queue.
     pub(super) fn complete_get(&mut self, get: GetRequest, leased: LeasedJob, ready: u64) {
-        let GetRequest { ack, buffer, reply } = get;
+        let GetRequest { getter, ack, buffer, reply } = get;
         let ack_id = leased.job.ack_id;
         self.trace_delivery(std::slice::from_ref(&leased));
         self.lose(ack_id.message);
@@ -95,7 +102,14 @@ impl Link {
         if reply.send(Some(Fetched { delivery, ready })).is_err() {
             buffer.lock().settle(lease, Settlement::Undelivered);
         }
-        self.insert(LinkLease { ack_id, consumer: None, buffer, lease, timeout: timeout(ack) });
+        self.insert(LinkLease {
+            ack_id,
+            consumer: None,
+            holder: getter,
+            buffer,
+            lease,
+            timeout: timeout(ack),
+        });
     }
 
     fn trace_delivery(&self, jobs: &[LeasedJob]) {

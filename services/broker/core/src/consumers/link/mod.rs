@@ -84,6 +84,8 @@ struct LinkConsumer {
 struct LinkLease {
     ack_id: AckId,
     consumer: Option<ConsumerId>,
+    /// The ID of the consumer, or of the inbox after a single get.
+    holder: u64,
     buffer: SharedBuffer,
     lease: Lease,
     timeout: Option<Instant>,

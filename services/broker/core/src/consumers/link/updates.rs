@@ -88,7 +88,8 @@ impl Link {
             update.settlements.push((ack, Settlement::Ack));
         }
         let attempt = if self.is_attached { 0 } else { self.backoff.failures };
-        let op = UpdateLink { link: self.id, update, gets: self.sent.gets.len() };
+        let getters: Vec<u64> = self.sent.gets.iter().map(|get| get.getter).collect();
+        let op = UpdateLink { link: self.id, update, gets: getters.len(), getters };
         let mut request = self.request(op, attempt).untraced().boxed();
         if may_record() {
             request = self.with_span(request, Settlement::Requeue, "nack");
@@ -132,7 +133,7 @@ impl Link {
             // A new leader delays new consumers, which must not delay these.
             self.changes.subscriptions = std::mem::take(&mut self.sent.subscriptions);
         }
-        let held = self.leases.values().map(|lease| (lease.ack_id, lease.consumer.map(|id| id.0)));
+        let held = self.leases.values().map(|lease| (lease.ack_id, Some(lease.holder)));
         let returned = self.sent.settlements.iter().map(|(lease, _)| (*lease, None));
         update.claims = held.chain(returned).collect();
         update.settlements = self.acks.announced().map(|ack| (ack, Settlement::Ack)).collect();

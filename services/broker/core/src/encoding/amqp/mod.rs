@@ -5,11 +5,13 @@
 //! attribute [`EXACT_PROPERTIES`] holds what those cannot reproduce, such as typed headers.
 //!
 //! **Invariant:** an AMQP consumer gets exactly the properties that an AMQP publisher sent, apart
-//! from the header `BCC`.
+//! from the header `BCC`, and from the sign of `x-delay` after a delay.
 //! **Invariant:** clients of other APIs can set any attribute, so a malformed one is ignored.
 
 mod attributes;
 mod death;
+mod delay;
+mod group;
 mod headers;
 #[cfg(test)]
 mod tests;
@@ -23,6 +25,8 @@ use messaging::routing::Arguments;
 pub use self::attributes::EXACT_PROPERTIES;
 use self::attributes::{EXCHANGE, ROUTING_KEY};
 pub use self::death::{Death, dead_letter, is_cycle};
+pub(crate) use self::delay::{mark_delayed, requested_delay};
+pub(crate) use self::group::group_of;
 pub use self::values::arguments;
 use super::message::{NewJob, NewMessage};
 
@@ -84,7 +88,8 @@ pub fn new_job(
     let (content_type, mut attributes) = attributes::encode(properties);
     attributes.push((EXCHANGE.to_owned(), exchange.to_owned()));
     attributes.push((ROUTING_KEY.to_owned(), routing_key.to_owned()));
-    let message = NewMessage { key: None, content_type, attributes, body };
+    let mut message = NewMessage { key: None, content_type, attributes, body };
+    group::set_group(&mut message, properties);
     // A REST client can fetch a reply by its correlation id. A request needs no entry in that index.
     let correlation_id = match properties.reply_to {
         Some(_) => None,

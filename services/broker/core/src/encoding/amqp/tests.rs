@@ -35,6 +35,47 @@ fn keys(keys: &[&str]) -> FieldArray {
 }
 
 #[test]
+fn delay_is_read_from_numbers_and_text() {
+    let delay = |value: Value| {
+        requested_delay(&stored(&with_headers(FieldTable::new().with("x-delay", value))).attributes)
+    };
+    for value in [Value::U16(500), Value::I64(500), Value::F64(500.9), "500".into()] {
+        assert_eq!(delay(value), Some(500));
+    }
+    for value in [Value::I64(-500), "-500".into(), Value::F64(f64::NAN), Value::Void] {
+        assert_eq!(delay(value), Some(0));
+    }
+    assert_eq!(delay("soon".into()), None);
+    assert_eq!(requested_delay(&[]), Some(0));
+}
+
+#[test]
+fn delayed_message_of_any_api_is_not_delayed_again() {
+    let typed = stored(&with_headers(FieldTable::new().with("x-delay", Value::U16(500))));
+    let text = foreign(&[("x-delay", "500")]);
+    for (mut envelope, expected) in [(typed, Value::I64(-500)), (text, "-500".into())] {
+        mark_delayed(&mut envelope.attributes, 500);
+        assert_eq!(delivered_headers(&envelope).get("x-delay"), Some(expected));
+        assert_eq!(envelope.attribute("x-delay"), Some("-500"));
+        assert_eq!(requested_delay(&envelope.attributes), Some(0));
+    }
+}
+
+#[test]
+fn jms_group_id_becomes_key_and_stays_header() {
+    let key = |id: Value| {
+        let headers = FieldTable::new().with("JMSXGroupID", id);
+        let envelope = stored(&with_headers(headers.clone()));
+        assert_eq!(delivered_headers(&envelope), headers);
+        envelope.key
+    };
+    assert_eq!(key("order-7".into()).as_deref(), Some("order-7"));
+    assert_eq!(key(Value::I64(7)).as_deref(), Some("7"));
+    assert_eq!(key("".into()), None);
+    assert_eq!(key("x".repeat(300).into()).map(|hash| hash.len()), Some(16));
+}
+
+#[test]
 fn properties_survive_conversion_exactly() {
     let texts = [&b""[..], b"text", b"application/octet-stream", b"a\n", b"\xff"];
     let texts = texts.map(|bytes| ShortString::new(bytes.to_vec())).into_iter().chain([None]);

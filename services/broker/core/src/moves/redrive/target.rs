@@ -168,7 +168,7 @@ impl Target {
                         source: Some(source),
                         ..Outgoing::default()
                     };
-                    MovedMessage { record, outgoing }
+                    MovedMessage::new(record, outgoing)
                 });
                 let moved: Vec<_> = moved.collect();
                 store_in_queue(from, queue, &moved).await

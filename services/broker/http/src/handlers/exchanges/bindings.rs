@@ -67,7 +67,8 @@ pub(crate) struct BindingSettings {
     #[schema(example = "orders.#")]
     routing_key: String,
     /// The attributes that a headers exchange requires. `x-match` is `all` (the default), `any`,
-    /// `all-with-x` or `any-with-x`, and a null value matches any value.
+    /// `all-with-x` or `any-with-x`, and a null value matches any value. An `x-jms-topic` exchange
+    /// needs `rjms_erlang_selector`, a selector as RabbitMQ's JMS client compiles it.
     #[serde(default)]
     #[schema(value_type = Object)]
     arguments: Map<String, Value>,

@@ -66,7 +66,8 @@ impl Routed {
 /// Stores one copy of each message in every queue and topic whose binding matches. The body and the
 /// headers are those of a send to a queue. A headers exchange compares the attributes, as text. A
 /// priority above a queue's maximum is lowered. In a topic, the key of a message is its group, or
-/// else the routing key.
+/// else the routing key. An `x-delayed-message` exchange delays a message by the milliseconds in its
+/// attribute `x-delay`.
 ///
 /// The response is sent after all copies are durable. If only some destinations accept the messages,
 /// it is a 504, and a retry with the same `Idempotency-Key` adds only the missing copies.

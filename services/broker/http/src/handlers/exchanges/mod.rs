@@ -7,6 +7,7 @@ pub(super) mod plan;
 
 use std::sync::Arc;
 
+use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
@@ -24,7 +25,7 @@ use http::StatusCode;
 use messaging::catalog::{Catalog, Changed};
 use messaging::ids::Name;
 use messaging::routing::{
-    Deletion, Exchange, ExchangeSpec, RoutingCommand, RoutingError, RoutingTable,
+    Deletion, Exchange, ExchangeSpec, RoutingCommand, RoutingError, RoutingTable, virtual_host,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -87,7 +88,8 @@ struct DeleteQuery {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct ExchangeSettings {
-    /// Matching rule: `direct`, `fanout`, `topic` or `headers`. It cannot be changed.
+    /// Matching rule: `direct`, `fanout`, `topic`, `headers`, `x-jms-topic` or `x-delayed-message`. It
+    /// cannot be changed.
     #[serde(rename = "type")]
     #[schema(example = "topic")]
     kind: String,
@@ -99,7 +101,8 @@ pub(super) struct ExchangeSettings {
     internal: bool,
     /// The exchange that receives the messages which match no binding.
     alternate_exchange: Option<String>,
-    /// Further arguments, which are stored and have no effect.
+    /// Further arguments. An `x-delayed-message` exchange needs `x-delayed-type`, which names its matching
+    /// rule and cannot be changed. The others are stored and have no effect.
     #[schema(value_type = Object)]
     arguments: Map<String, Value>,
 }
@@ -211,6 +214,14 @@ fn parse_name(field: &str, name: String) -> Result<Name, Problem> {
     Name::extended(name).map_err(|error| invalid(format!("invalid field `{field}`: {error}")))
 }
 
+/// Makes a `PUT` keep the virtual host that owns the exchange.
+fn keep_virtual_host(command: &mut RoutingCommand, table: &RoutingTable) -> Result<(), Problem> {
+    let RoutingCommand::Put { name, spec } = command else { return Ok(()) };
+    let Some(stored) = table.exchange(name) else { return Ok(()) };
+    virtual_host::inherit(&mut spec.arguments, &stored.spec.arguments, name)
+        .map_err(|error| Problem::new(Code::Conflict, error))
+}
+
 /// Applies a command to a private copy of the catalog.
 pub(super) fn try_command(
     broker: &Broker,
@@ -242,7 +253,8 @@ async fn put(
     body: Replacement,
 ) -> Result<Representation, Problem> {
     let settings: ExchangeSettings = body.settings(&[("name", name.as_str())], READ_ONLY)?;
-    let command = settings.into_command(&caller, name.clone())?;
+    let mut command = settings.into_command(&caller, name.clone())?;
+    keep_virtual_host(&mut command, &broker.node.directory().routing)?;
     resource::put(&broker, &options, &ExchangeResource(&name), Command::Routing(command)).await
 }
 
