@@ -97,9 +97,17 @@ impl ContentHeader {
                 format!("expected a content header of class {BASIC_CLASS}, but got {class}");
             return Err(Exception::new(ReplyCode::UnexpectedFrame, detail));
         }
-        u16::read(&mut reader).map_err(malformed("the weight"))?;
+        let weight = u16::read(&mut reader).map_err(malformed("the weight"))?;
         let body_bytes = u64::read(&mut reader).map_err(malformed("the body size"))?;
-        Ok(Self { body_bytes, properties: Properties::read(&mut reader)? })
+        match Properties::read(&mut reader) {
+            Ok(properties) => Ok(Self { body_bytes, properties }),
+            // The weight of a header is 0, and a method has its number in that place.
+            Err(_) if weight != 0 => {
+                let detail = "expected a content header in a header frame, but got a method";
+                Err(Exception::new(ReplyCode::UnexpectedFrame, detail))
+            }
+            Err(exception) => Err(exception),
+        }
     }
 }
 
@@ -181,10 +189,14 @@ impl Frame {
             FrameKind::Method => Payload::Method(Method::decode(&frame)?),
             FrameKind::Header => Payload::Header(ContentHeader::decode(&frame)?),
             FrameKind::Body => Payload::Body(frame),
-            FrameKind::Heartbeat if channel == 0 && frame.is_empty() => Payload::Heartbeat,
-            FrameKind::Heartbeat => {
-                return Err(frame_error("a heartbeat must be empty and on channel 0".into()));
+            FrameKind::Heartbeat if !frame.is_empty() => {
+                return Err(frame_error("a heartbeat must be empty".into()));
             }
+            FrameKind::Heartbeat if channel != 0 => {
+                let detail = "a heartbeat must be on channel 0";
+                return Err(Exception::new(ReplyCode::UnexpectedFrame, detail));
+            }
+            FrameKind::Heartbeat => Payload::Heartbeat,
         };
         Ok(Self { channel, payload })
     }
@@ -261,7 +273,12 @@ mod tests {
         for (input, code) in [
             (Bytes::from_static(b"\x03\0\x01\0\0\0\x01ab"), ReplyCode::FrameError),
             (Bytes::from_static(b"\x09\0\x01\0\0\0\0\xce"), ReplyCode::FrameError),
-            (frame(FrameKind::Heartbeat, b""), ReplyCode::FrameError),
+            (frame(FrameKind::Heartbeat, b"beat"), ReplyCode::FrameError),
+            (frame(FrameKind::Heartbeat, b""), ReplyCode::UnexpectedFrame),
+            (
+                frame(FrameKind::Header, b"\0\x3c\0\x28\0\0\0\x09the-queue\0"),
+                ReplyCode::UnexpectedFrame,
+            ),
             (frame(FrameKind::Method, b"\0"), ReplyCode::FrameError),
             (frame(FrameKind::Method, b"\0\x14\0\x29extra"), ReplyCode::FrameError),
             (frame(FrameKind::Method, b"\0\x63\0\x01"), ReplyCode::NotImplemented),
