@@ -56,7 +56,7 @@ macro_rules! methods {
         #[derive(Clone, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum Method {
-            $(#[doc = concat!("`", $text, "`.")] $name($name),)*
+            $(#[doc = concat!("`", $text, "`.")] $(#[$doc])* $name($name),)*
         }
 
         impl Method {

@@ -196,6 +196,15 @@ methods! {
     TxSelect = (90, 10, "tx.select") {};
     TxCommit = (90, 20, "tx.commit") {};
     TxRollback = (90, 30, "tx.rollback") {};
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    TxSelectOk = (90, 11, "tx.select-ok") {};
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    TxCommitOk = (90, 21, "tx.commit-ok") {};
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    TxRollbackOk = (90, 31, "tx.rollback-ok") {};
 }
 
 impl Method {

@@ -67,9 +67,20 @@ impl<L> DeliveryLedger<L> {
         selection: Selection,
         mut settle: impl FnMut(L),
     ) -> Result<(), Exception> {
+        self.remove_with_tags(selection, |_, lease| settle(lease))
+    }
+
+    /// Like [`Self::remove`], but also passes the tags. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn remove_with_tags(
+        &mut self,
+        selection: Selection,
+        mut settle: impl FnMut(u64, L),
+    ) -> Result<(), Exception> {
         let last = match selection {
             Selection::One(tag) => {
-                return self.unacked.remove(&tag).map(settle).ok_or_else(|| unknown_tag(tag));
+                settle(tag, self.unacked.remove(&tag).ok_or_else(|| unknown_tag(tag))?);
+                return Ok(());
             }
             Selection::UpTo(tag) if !self.unacked.contains_key(&tag) => {
                 return Err(unknown_tag(tag));
@@ -80,9 +91,16 @@ impl<L> DeliveryLedger<L> {
         while let Some(oldest) = self.unacked.first_entry()
             && *oldest.key() <= last
         {
-            settle(oldest.remove());
+            let (tag, lease) = oldest.remove_entry();
+            settle(tag, lease);
         }
         Ok(())
+    }
+
+    /// Makes a removed delivery await an ack again. This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn restore(&mut self, tag: u64, lease: L) {
+        self.unacked.insert(tag, lease);
     }
 }
 

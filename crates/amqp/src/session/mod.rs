@@ -21,7 +21,7 @@ pub use self::confirms::{Confirm, ConfirmLedger, Verdict};
 pub use self::content::Publish;
 pub use self::deliveries::{DeliveryLedger, Prefetch, Selection};
 pub use self::handshake::{FRAME_MAX, Login, Tuning};
-use crate::method::{ConnectionOpenOk, ConnectionStart, Method};
+use crate::method::{ConnectionOpenOk, ConnectionStart, ConnectionUpdateSecret, Method};
 use crate::{Exception, Frame, Payload, ReplyCode};
 
 /// Maximum size of a frame before the connection is open, when the client is still anonymous.
@@ -46,6 +46,10 @@ pub enum Event {
         channel: u16,
         command: Command,
     },
+    /// The server sends `connection.update-secret-ok`, or closes the connection. This item is
+    /// internal to Quartet.
+    #[doc(hidden)]
+    UpdateSecret(ConnectionUpdateSecret),
 }
 
 /// The method that the server expects next.
@@ -132,10 +136,7 @@ impl Session {
             (Phase::Open, Method::ConnectionOpen(open)) => {
                 Event::Open { virtual_host: open.virtual_host }
             }
-            (Phase::Running, Method::ConnectionUpdateSecret(_)) => {
-                let detail = "cannot replace the token of a connection; reconnect with the new one";
-                return Err(Exception::new(ReplyCode::NotImplemented, detail));
-            }
+            (Phase::Running, Method::ConnectionUpdateSecret(update)) => Event::UpdateSecret(update),
             (Phase::Running, Method::ConnectionBlocked(_) | Method::ConnectionUnblocked(_)) => {
                 return Ok(None);
             }

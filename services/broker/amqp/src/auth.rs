@@ -41,6 +41,27 @@ pub(crate) fn may_open(caller: &Caller, virtual_host: &VirtualHost) -> Result<()
     Err(Exception::new(ReplyCode::NotAllowed, detail))
 }
 
+/// Fails unless `new` has the name of `old` and all its permissions. The connection's consumers, queues
+/// and uncommitted messages were authorized with `old`.
+pub(crate) fn may_replace(old: &Caller, new: &Caller) -> Result<(), Exception> {
+    let keeps = |role: Role| match old.prefixes() {
+        [] => new.may_all(role).is_ok(),
+        prefixes => prefixes.iter().all(|prefix| new.may(role, prefix).is_ok()),
+    };
+    let roles = [Role::Read, Role::Write, Role::Consume, Role::Admin];
+    let keeps_roles = roles.into_iter().filter(|role| old.has(*role)).all(keeps);
+    let name = old.name().unwrap_or_default();
+    let cause = if new.name() != old.name() {
+        format!("it is not a token of `{name}`")
+    } else if !keeps_roles || (new.is_observer() && !old.is_observer()) {
+        format!("it lacks a role or a prefix of the current token of `{name}`")
+    } else {
+        return Ok(());
+    };
+    let detail = format!("the new secret was refused: {cause}; reconnect to use it");
+    Err(Exception::new(ReplyCode::NotAllowed, detail))
+}
+
 /// Fails for the queues in which Quartet keeps the messages of all clients.
 pub(crate) fn reject_internal(queue: &str) -> Result<(), Exception> {
     if INTERNAL_QUEUES.contains(&queue) {
@@ -51,17 +72,21 @@ pub(crate) fn reject_internal(queue: &str) -> Result<(), Exception> {
 
 impl Client {
     pub(crate) fn may(&self, role: Role, name: &str) -> Result<(), Exception> {
-        self.caller.may(role, name).map_err(exception)
+        self.caller().may(role, name).map_err(exception)
     }
 
     /// Direct reply-to needs no particular role, because its addresses cannot be guessed.
     pub(crate) fn may_use_direct_replies(&self) -> Result<(), Exception> {
-        self.caller.may_act("use direct reply-to").map_err(exception)
+        self.caller().may_act("use direct reply-to").map_err(exception)
     }
 
     /// Any role allows a client to check that a queue or an exchange exists.
     pub(crate) fn may_inspect(&self, name: &Name) -> Result<(), Exception> {
-        if self.caller.knows(name.as_str()) { Ok(()) } else { self.may(Role::Read, name.as_str()) }
+        if self.caller().knows(name.as_str()) {
+            Ok(())
+        } else {
+            self.may(Role::Read, name.as_str())
+        }
     }
 
     /// Publishers and consumers both declare what they use.
@@ -77,15 +102,16 @@ impl Client {
 
     /// Authorizes a publish through the default exchange.
     pub(crate) fn may_send_to(&self, routing_key: &str) -> Result<(), Exception> {
-        if !self.caller.is_known() {
+        let caller = self.caller();
+        if !caller.is_known() {
             return Ok(());
         }
         let queue = [self.virtual_host.namespace(), routing_key].concat();
         reject_internal(&queue)?;
-        if may_send_to_generated(&self.caller, &queue) {
+        if may_send_to_generated(&caller, &queue) {
             return Ok(());
         }
-        self.may(Role::Write, &queue)
+        caller.may(Role::Write, &queue).map_err(exception)
     }
 
     pub(crate) fn owns(&self, queue: &Name) -> bool {
@@ -104,7 +130,7 @@ impl Client {
 
     /// Writes an administrative change to the audit log, as the middleware does for HTTP.
     pub(crate) fn audit<T>(&self, action: &str, name: &str, result: &Result<T, Exception>) {
-        if let Some(principal) = self.caller.name() {
+        if let Some(principal) = self.caller().name() {
             let vhost = self.virtual_host.name();
             let error = result.as_ref().err().map(|error| error.code.number());
             tracing::info!(target: "audit", principal, action, vhost, name, error, "AMQP request");

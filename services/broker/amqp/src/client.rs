@@ -27,7 +27,8 @@ pub(crate) struct Client {
     pub(crate) server: Arc<Server>,
     pub(crate) endpoints: Endpoints,
     pub(crate) listing: Listing,
-    pub(crate) caller: Caller,
+    /// `connection.update-secret` replaces it.
+    pub(crate) current_caller: Mutex<Caller>,
     /// The name of the token, or the name in the login if the broker has no authentication.
     pub(crate) user: String,
     /// The name that the client has given its connection.
@@ -46,6 +47,10 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn broker(&self) -> &Broker {
         &self.server.broker
+    }
+
+    pub(crate) fn caller(&self) -> Caller {
+        self.current_caller.lock().clone()
     }
 }
 

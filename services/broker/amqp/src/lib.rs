@@ -16,6 +16,7 @@
 
 mod assembly;
 mod auth;
+mod body_limit;
 mod channel;
 mod channel_set;
 mod client;
@@ -28,6 +29,7 @@ mod stall;
 mod throttle;
 mod topology;
 mod trace;
+mod transaction_memory;
 
 use std::sync::Arc;
 

@@ -16,6 +16,8 @@ pub(crate) struct Metrics {
     pub(crate) lost: Counter,
     pub(crate) delivered: Counter,
     pub(crate) settled: SettleCounters,
+    pub(crate) transactions: TransactionCounters,
+    pub(crate) uncommitted_bytes: Gauge,
     pub(crate) errors: Family<Counter>,
     pub(crate) durations: Family<Histogram>,
 }
@@ -31,6 +33,27 @@ pub(crate) struct SettleCounters {
     pub(crate) ack: Counter,
     pub(crate) requeue: Counter,
     pub(crate) reject: Counter,
+}
+
+pub(crate) struct TransactionCounters {
+    pub(crate) committed: Counter,
+    pub(crate) rolled_back: Counter,
+    pub(crate) failed: Counter,
+}
+
+impl TransactionCounters {
+    fn register(registry: &Registry) -> Self {
+        let transactions = registry.counters(
+            "amqp_server_transactions",
+            "AMQP transactions that had a publish or a settlement, by outcome",
+            &["outcome"],
+        );
+        Self {
+            committed: transactions.with(&["committed"]),
+            rolled_back: transactions.with(&["rolled_back"]),
+            failed: transactions.with(&["failed"]),
+        }
+    }
 }
 
 impl Metrics {
@@ -73,6 +96,11 @@ impl Metrics {
                 requeue: settled.with(&["requeue"]),
                 reject: settled.with(&["reject"]),
             },
+            transactions: TransactionCounters::register(registry),
+            uncommitted_bytes: registry.gauge(
+                "amqp_server_uncommitted_bytes",
+                "Memory of the messages in open AMQP transactions",
+            ),
             errors: registry.counters(
                 "amqp_server_errors",
                 "AMQP channels and connections that the broker has closed, by reply code",

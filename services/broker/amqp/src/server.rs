@@ -16,9 +16,11 @@ use chassis::rate_limit::RateLimits;
 use mutex::Mutex;
 
 use crate::assembly::AssemblyPermits;
+use crate::body_limit::max_body_bytes;
 use crate::config::AmqpSettings;
 use crate::metrics::Metrics;
 use crate::stall::LastingStall;
+use crate::transaction_memory::TransactionMemory;
 
 /// Minimum time between two log lines with the same reply code. Clients must not be able to flood the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,7 +33,9 @@ pub(crate) struct Server {
     pub(crate) tokens: Option<TokenVerifier>,
     pub(crate) rate_limits: RateLimits,
     pub(crate) budget: Budget,
+    pub(crate) max_body_bytes: u64,
     pub(crate) assembly_permits: AssemblyPermits,
+    pub(crate) transaction_memory: Arc<TransactionMemory>,
     pub(crate) stall: LastingStall,
     pub(crate) metrics: Metrics,
     /// The time of the last log line for each reply code.
@@ -44,10 +48,15 @@ impl Server {
         settings: &AmqpSettings,
         broker: &Arc<Broker>,
     ) -> Self {
-        let assembly_permits = AssemblyPermits::new(
-            context.budget().clone(),
+        let budget_bytes = context.config.base.limits.max_buffered_bytes;
+        let max_body_bytes = max_body_bytes(broker.limits.max_message_bytes, budget_bytes);
+        let assembly_permits =
+            AssemblyPermits::new(context.budget().clone(), budget_bytes, max_body_bytes);
+        let metrics = Metrics::register(&context.metrics);
+        let transaction_memory = TransactionMemory::new(
+            context.budget(),
             context.config.base.limits.max_buffered_bytes,
-            broker.limits.max_message_bytes,
+            metrics.uncommitted_bytes.clone(),
         );
         let stall_timeout = Duration::from_secs(settings.stall_timeout_seconds.into());
         Self {
@@ -56,9 +65,11 @@ impl Server {
             tokens: context.token_verifier(),
             rate_limits: context.rate_limits().clone(),
             budget: context.budget().clone(),
+            max_body_bytes,
             assembly_permits,
+            transaction_memory,
             stall: LastingStall::watch(context, stall_timeout),
-            metrics: Metrics::register(&context.metrics),
+            metrics,
             logged: Mutex::default(),
         }
     }

@@ -36,6 +36,18 @@ pub(crate) fn method(client: &Client, name: &'static str, destination: &str) -> 
     describe(span, client, name).attr(DESTINATION, destination).start()
 }
 
+/// Starts the span of a commit. Its publishes and settlements are in the traces of their messages.
+pub(crate) fn commit(client: &Client, messages: usize, settlements: usize) -> ActiveSpan {
+    let span = Span::server("tx.commit");
+    if !span.is_recorded() {
+        return span.start();
+    }
+    describe(span, client, "tx.commit")
+        .attr("messaging.batch.message_count", messages)
+        .attr("quartet.amqp.settlements", settlements)
+        .start()
+}
+
 /// Starts the span of a publish, which continues the trace in the message's headers.
 pub(crate) fn publish(client: &Client, message: &Publish) -> ActiveSpan {
     let mut span = Span::server("publish");

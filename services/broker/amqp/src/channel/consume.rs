@@ -21,6 +21,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 
 use super::deliver::Fetch;
 use super::operation::{Completion, Label, Operation};
+use super::transaction::HeldSettlement;
 use crate::client::Client;
 use crate::errors::{RETRY_TIMEOUT, access_refused, not_implemented, precondition_failed};
 use crate::metrics::GaugeGuard;
@@ -37,6 +38,8 @@ pub(super) struct Consumers {
     pub(super) running: BTreeMap<ConsumerId, Consumer>,
     pub(super) reply_consumer: Option<ReplyConsumer>,
     pub(super) ledger: DeliveryLedger<Lease>,
+    /// The settlements of the open transaction, whose deliveries are not in the ledger.
+    pub(super) held: Vec<HeldSettlement>,
     prefetch: Prefetch,
 }
 
@@ -89,6 +92,7 @@ impl Consumers {
             running: BTreeMap::new(),
             reply_consumer: None,
             ledger: DeliveryLedger::default(),
+            held: Vec::new(),
             prefetch: Prefetch::default(),
         }
     }
@@ -265,6 +269,11 @@ impl Consumers {
                 inbox.settle(lease, disposition);
             }
         })?;
+        self.count_settlements(count, disposition);
+        Ok(())
+    }
+
+    pub(super) fn count_settlements(&self, count: u64, disposition: Disposition) {
         let metrics = &self.client.server.metrics;
         metrics.unacked.fetch_sub(count, Relaxed);
         match disposition {
@@ -272,9 +281,9 @@ impl Consumers {
             Disposition::Requeue => metrics.settled.requeue.add(count),
             Disposition::Reject => metrics.settled.reject.add(count),
         }
-        Ok(())
     }
 
+    /// As in RabbitMQ, this is not part of a transaction, and omits the deliveries that it has settled.
     pub(super) fn recover(&mut self, requeue: bool) -> Result<(), Exception> {
         if !requeue {
             return Err(not_implemented("basic.recover supports only requeue=true"));
@@ -297,6 +306,7 @@ impl Consumers {
 
 impl Drop for Consumers {
     fn drop(&mut self) {
-        self.client.server.metrics.unacked.fetch_sub(self.ledger.unacked() as u64, Relaxed);
+        let unacked = self.ledger.unacked() + self.held.len();
+        self.client.server.metrics.unacked.fetch_sub(unacked as u64, Relaxed);
     }
 }

@@ -11,13 +11,15 @@ mod content;
 mod deliver;
 mod operation;
 mod publish;
+mod transaction;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use amqp::method::{
-    BasicRecoverOk, ChannelFlow, ChannelFlowOk, ConfirmSelect, ConfirmSelectOk, QueueDeclareOk,
+    BasicPublish, BasicRecoverOk, ChannelFlow, ChannelFlowOk, ConfirmSelect, ConfirmSelectOk,
+    QueueDeclareOk,
 };
 use amqp::session::{Command, Publish, Selection};
 use amqp::{Exception, Method, ReplyCode};
@@ -29,6 +31,7 @@ use futures_util::future::BoxFuture;
 use self::consume::Consumers;
 use self::operation::{Completion, Operation};
 use self::publish::Publishes;
+use self::transaction::Transaction;
 use crate::client::Client;
 use crate::errors::not_implemented;
 use crate::metrics::GaugeGuard;
@@ -53,6 +56,8 @@ pub(crate) struct Channel {
     operation: Option<Operation>,
     publishes: Publishes,
     consumers: Consumers,
+    /// `None` unless the channel is transactional.
+    transaction: Option<Transaction>,
     /// The queue that an empty name refers to.
     last_declared_queue: Option<String>,
     closing: Option<Closing>,
@@ -75,6 +80,7 @@ impl Channel {
             operation: None,
             publishes: Publishes::new(Arc::clone(&client), number),
             consumers: Consumers::new(Arc::clone(&client), number),
+            transaction: None,
             last_declared_queue: None,
             closing: None,
             _counted: GaugeGuard::new(&client.server.metrics.channels),
@@ -82,7 +88,7 @@ impl Channel {
         }
     }
 
-    /// Returns the memory of the commands that wait, and of the messages that are not stored yet.
+    /// Returns the memory of the commands that wait, and of the messages that are being stored.
     pub(crate) const fn pending_bytes(&self) -> usize {
         self.backlog_bytes + self.publishes.pending_bytes()
     }
@@ -116,8 +122,9 @@ impl Channel {
             if let Err(exception) = self.publishes.poll(cx, out.tail()) {
                 self.close(Some(exception));
             }
+            let has_advanced = self.advance_commit();
             let has_completed = self.poll_operation(cx, out);
-            if !self.run_backlog(out.tail()) && !has_completed {
+            if !self.run_backlog(out.tail()) && !has_completed && !has_advanced {
                 break;
             }
         }
@@ -212,6 +219,11 @@ impl Channel {
 
     fn execute(&mut self, command: Command, out: &mut Vec<u8>) {
         match command {
+            Command::Publish(message) if self.transaction.is_some() => {
+                if let Err(exception) = self.hold_message(message) {
+                    self.fail(exception.in_method(BasicPublish::ID));
+                }
+            }
             Command::Publish(message) => {
                 let reply_address = self.consumers.reply_address();
                 if let Err(exception) = self.publishes.publish(message, reply_address) {
@@ -235,15 +247,15 @@ impl Channel {
         match method {
             Method::BasicAck(ack) => {
                 let selection = Selection::new(ack.delivery_tag, ack.multiple);
-                self.consumers.settle(selection, Disposition::Ack)?;
+                self.settle(selection, Disposition::Ack)?;
             }
             Method::BasicNack(nack) => {
                 let selection = Selection::new(nack.delivery_tag, nack.multiple);
-                self.consumers.settle(selection, disposition(nack.requeue))?;
+                self.settle(selection, disposition(nack.requeue))?;
             }
             Method::BasicReject(reject) => {
                 let selection = Selection::One(reject.delivery_tag);
-                self.consumers.settle(selection, disposition(reject.requeue))?;
+                self.settle(selection, disposition(reject.requeue))?;
             }
             Method::BasicRecover(recover) => {
                 self.consumers.recover(recover.requeue)?;
@@ -255,7 +267,7 @@ impl Channel {
             // Some clients reply to the broker's `basic.cancel`.
             Method::BasicCancelOk(_) => (),
             Method::ConfirmSelect(ConfirmSelect { no_wait }) => {
-                self.publishes.enable_confirms();
+                self.publishes.enable_confirms()?;
                 if !no_wait {
                     ConfirmSelectOk {}.encode(self.number, out);
                 }
@@ -268,14 +280,19 @@ impl Channel {
                     "channel.flow cannot pause deliveries; use basic.qos or basic.cancel",
                 ));
             }
-            Method::TxSelect(_) | Method::TxCommit(_) | Method::TxRollback(_) => {
-                return Err(not_implemented(
-                    "transactions are not supported; use publisher confirms (confirm.select)",
-                ));
-            }
+            Method::TxSelect(_) => self.select_transactions(out)?,
+            Method::TxCommit(_) => self.start_commit(out)?,
+            Method::TxRollback(_) => self.roll_back(out)?,
             method => self.operation = self.start_operation(method, out)?,
         }
         Ok(())
+    }
+
+    fn settle(&mut self, selection: Selection, disposition: Disposition) -> Result<(), Exception> {
+        match self.transaction {
+            Some(_) => self.consumers.hold_settlement(selection, disposition),
+            None => self.consumers.settle(selection, disposition),
+        }
     }
 
     /// Replaces an empty name by that of the last queue that the channel has declared.
@@ -296,6 +313,7 @@ impl Channel {
     /// Starts to close the channel. The first error is the one that the client gets.
     fn close(&mut self, error: Option<Exception>) {
         self.discard_commands();
+        self.discard_transaction(error.as_ref());
         match &mut self.closing {
             Some(closing) => closing.error = closing.error.take().or(error),
             None => self.closing = Some(Closing { error, releasing: self.consumers.close() }),

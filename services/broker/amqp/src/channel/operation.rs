@@ -12,7 +12,7 @@ use broker_core::direct_replies::PSEUDO_QUEUE;
 use broker_core::directory::QueueHandle;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use telemetry::trace::InSpan as _;
+use telemetry::trace::{ActiveSpan, InSpan as _};
 use tokio::time::Instant;
 
 use super::Channel;
@@ -71,7 +71,15 @@ impl Operation {
         destination: &str,
         work: BoxFuture<'static, Result<Completion, Exception>>,
     ) -> Self {
-        let mut span = trace::method(client, label.name, destination);
+        Self::with_span(client, label, trace::method(client, label.name, destination), work)
+    }
+
+    pub(super) fn with_span(
+        client: &Arc<Client>,
+        label: Label,
+        mut span: ActiveSpan,
+        work: BoxFuture<'static, Result<Completion, Exception>>,
+    ) -> Self {
         let client = Arc::clone(client);
         let future = async move {
             let started = Instant::now();
@@ -87,7 +95,7 @@ impl Operation {
     }
 
     /// Creates the first step of an operation, which has a span only if it fails.
-    fn preparation(
+    pub(super) fn preparation(
         client: &Arc<Client>,
         label: Label,
         work: BoxFuture<'static, Result<Completion, Exception>>,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use amqp::frame::put_content;
-use amqp::method::{BasicAck, BasicNack, BasicPublish, BasicReturn};
+use amqp::method::{BasicAck, BasicNack, BasicPublish, BasicReturn, TxCommit};
 use amqp::session::{Confirm, ConfirmLedger, Publish, Verdict};
 use amqp::{Exception, Properties, ReplyCode};
 use api::auth::Role;
@@ -17,6 +17,7 @@ use api::broker::REPLY_QUEUE;
 use api::problem::Code;
 use broker_core::direct_replies::{PSEUDO_QUEUE, ReplyOutcome, is_address};
 use broker_core::encoding::amqp::{new_job, take_extra_routing_keys};
+use broker_core::encoding::message::NewJob;
 use broker_core::error::MessageError;
 use broker_core::exchanges::{Confirmation, Outcome, Publisher, Route, Via};
 use futures_util::future::BoxFuture;
@@ -38,6 +39,8 @@ pub(super) struct Publishes {
     publisher: Option<Publisher>,
     /// `None` unless the channel is in confirm mode.
     confirms: Option<ConfirmLedger>,
+    /// Every publish belongs to a commit, which fails unless the message is stored.
+    is_transactional: bool,
     routed: FuturesUnordered<RoutedPublish>,
     /// Direct replies are sent one at a time, which keeps their order.
     replies: VecDeque<DirectReply>,
@@ -54,6 +57,8 @@ struct Ticket {
     sequence: Option<u64>,
     /// The message, if it must be returned when no queue matches.
     mandatory: Option<Box<Publish>>,
+    /// The loss of the message fails a commit.
+    is_essential: bool,
     bytes: usize,
     span: ActiveSpan,
 }
@@ -78,10 +83,14 @@ struct DirectReply {
     ticket: Ticket,
 }
 
-/// A publish that a queue or the broker has accepted for delivery.
-enum Submission {
-    Routed(Confirmation),
-    Direct(BoxFuture<'static, ReplyOutcome>),
+/// A valid publish that has had no effect yet.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each publish an allocation")]
+enum Prepared {
+    Routed(Route, NewJob),
+    /// A reply that is delivered at most once.
+    DirectReply(BoxFuture<'static, ReplyOutcome>),
+    /// A reply to a REST client.
+    StoredReply(BoxFuture<'static, ReplyOutcome>),
 }
 
 impl Publishes {
@@ -91,6 +100,7 @@ impl Publishes {
             channel,
             publisher: None,
             confirms: None,
+            is_transactional: false,
             routed: FuturesUnordered::new(),
             replies: VecDeque::new(),
             pending_bytes: 0,
@@ -117,8 +127,42 @@ impl Publishes {
         self.may_fail_channel && !self.is_idle()
     }
 
-    pub(super) fn enable_confirms(&mut self) {
+    pub(super) fn enable_confirms(&mut self) -> Result<(), Exception> {
+        if self.is_transactional {
+            return Err(precondition_failed("cannot switch from tx to confirm mode"));
+        }
         self.confirms.get_or_insert_default();
+        Ok(())
+    }
+
+    pub(super) fn enable_transactions(&mut self) -> Result<(), Exception> {
+        if self.confirms.is_some() {
+            return Err(precondition_failed("cannot switch from confirm to tx mode"));
+        }
+        self.is_transactional = true;
+        Ok(())
+    }
+
+    /// Checks a message that is published later, and inserts `reply_address`. Returns its exchange if
+    /// that is missing or internal, as far as this broker knows.
+    pub(super) fn check(
+        &mut self,
+        message: &mut Publish,
+        reply_address: Option<&str>,
+    ) -> Result<Option<Name>, Exception> {
+        // The exchange may have been deleted, and the commit would then store only some messages.
+        self.checked_exchange = None;
+        let mut copy = message.clone();
+        let prepared = self.prepare(&mut copy, reply_address)?;
+        message.properties.reply_to = copy.properties.reply_to;
+        Ok(match prepared {
+            Prepared::Routed(Route { via: Via::Exchange(name), .. }, _)
+                if self.may_fail_channel =>
+            {
+                Some(name)
+            }
+            _ => None,
+        })
     }
 
     /// Starts to store a message. `reply_address` receives the direct replies of this channel.
@@ -129,33 +173,39 @@ impl Publishes {
     ) -> Result<(), Exception> {
         let bytes = message_bytes(&message);
         let mut span = trace::publish(&self.client, &message);
-        let submitted = trace::within(&span, || self.submit(&mut message, reply_address));
-        let submission = submitted.map_err(|exception| {
+        let prepared = self.prepare(&mut message, reply_address).map_err(|exception| {
             trace::fail(&mut span, &exception);
             exception.in_method(BasicPublish::ID)
         })?;
         let ticket = Ticket {
             sequence: self.confirms.as_mut().map(ConfirmLedger::issue),
             mandatory: message.method.mandatory.then(|| Box::new(message)),
+            // A requester that does not read its replies must not fail the responder's commits.
+            is_essential: self.is_transactional && !matches!(prepared, Prepared::DirectReply(_)),
             bytes,
             span,
         };
         self.pending_bytes += bytes;
-        match submission {
-            Submission::Routed(confirmation) => {
+        match prepared {
+            Prepared::Routed(route, job) => {
+                let exchanges = &self.client.broker().exchanges;
+                let publisher = self.publisher.get_or_insert_with(|| exchanges.publisher());
+                let confirmation = trace::within(&ticket.span, || publisher.publish(route, job));
                 let confirmation = unconstrained(confirmation);
                 self.routed.push(RoutedPublish { confirmation, ticket: Some(ticket) });
             }
-            Submission::Direct(sending) => self.replies.push_back(DirectReply { sending, ticket }),
+            Prepared::DirectReply(sending) | Prepared::StoredReply(sending) => {
+                self.replies.push_back(DirectReply { sending, ticket });
+            }
         }
         Ok(())
     }
 
-    fn submit(
+    fn prepare(
         &mut self,
         message: &mut Publish,
         reply_address: Option<&str>,
-    ) -> Result<Submission, Exception> {
+    ) -> Result<Prepared, Exception> {
         let Publish { method, properties, body, .. } = message;
         if method.immediate {
             return Err(not_implemented(
@@ -175,12 +225,12 @@ impl Publishes {
         if method.exchange.is_empty() && is_address(&method.routing_key) {
             self.client.may_use_direct_replies()?;
             let replies = &self.client.broker().direct_replies;
-            return Ok(Submission::Direct(replies.send(&method.routing_key, job.message)));
+            return Ok(Prepared::DirectReply(replies.send(&method.routing_key, job.message)));
         }
         if method.exchange.is_empty() && method.routing_key == REPLY_QUEUE {
             let requests = &self.client.broker().request_reply;
-            let sending = requests.reply_by_correlation_id(job.message, &self.client.caller);
-            return sending.map(Submission::Direct).map_err(exception);
+            let sending = requests.reply_by_correlation_id(job.message, &self.client.caller());
+            return sending.map(Prepared::StoredReply).map_err(exception);
         }
         keys.insert(0, method.routing_key.clone());
         let via = if method.exchange.is_empty() {
@@ -189,9 +239,7 @@ impl Publishes {
         } else {
             Via::Exchange(self.check_exchange(&method.exchange)?)
         };
-        let exchanges = &self.client.broker().exchanges;
-        let publisher = self.publisher.get_or_insert_with(|| exchanges.publisher());
-        Ok(Submission::Routed(publisher.publish(Route { via, keys }, job)))
+        Ok(Prepared::Routed(Route { via, keys }, job))
     }
 
     /// Consumers trust `user_id`, so it must name the publisher.
@@ -279,7 +327,9 @@ impl Publishes {
             }
             rejection => {
                 metrics.published.rejected.inc();
-                if let Some(exception) = self.channel_error(rejection) {
+                if !ticket.is_essential
+                    && let Some(exception) = self.channel_error(rejection)
+                {
                     trace::fail(&mut ticket.span, &exception);
                     if ticket.sequence.is_none() {
                         self.client.server.record_loss(outcome);
@@ -292,6 +342,9 @@ impl Publishes {
                 Verdict::Nack
             }
         };
+        if ticket.is_essential && verdict == Verdict::Nack {
+            return Err(self.commit_error(outcome).in_method(TxCommit::ID));
+        }
         match self.confirms.as_mut().zip(ticket.sequence) {
             Some((confirms, sequence)) => confirms.resolve(sequence, verdict),
             None if verdict == Verdict::Nack => self.client.server.record_loss(outcome),
@@ -305,16 +358,28 @@ impl Publishes {
         let virtual_host = &self.client.virtual_host;
         match outcome {
             Outcome::NoExchange(name) => Some(virtual_host.not_found("exchange", name)),
-            Outcome::Internal(name) => {
-                let exchange = virtual_host.describe("exchange", name);
-                Some(access_refused(format!("cannot publish to internal {exchange}")))
-            }
+            Outcome::Internal(name) => Some(internal_exchange(&self.client, name)),
             // A publisher without confirms would otherwise keep losing its messages without notice.
             Outcome::Rejected(error) if self.confirms.is_none() && is_lasting(error) => {
                 Some(precondition_failed(error))
             }
             _ => None,
         }
+    }
+
+    /// Returns the error for a commit of which one message is not known to be stored.
+    fn commit_error(&self, outcome: &Outcome) -> Exception {
+        let (code, cause) = match outcome {
+            Outcome::Rejected(error) => (reply_code(error.code()), error.to_string()),
+            outcome => match self.channel_error(outcome) {
+                Some(exception) => (exception.code, exception.detail),
+                None => {
+                    let cause = "the leader of a destination has not responded";
+                    (ReplyCode::InternalError, cause.to_owned())
+                }
+            },
+        };
+        Exception::new(code, format!("partial tx completion: {cause}"))
     }
 
     fn return_message(&self, message: Publish, out: &mut Vec<u8>) {
@@ -327,6 +392,11 @@ impl Publishes {
         method.encode(self.channel, out);
         put_content(self.channel, &message.properties, &message.body, self.client.frame_max, out);
     }
+}
+
+pub(super) fn internal_exchange(client: &Client, name: &Name) -> Exception {
+    let exchange = client.virtual_host.describe("exchange", name);
+    access_refused(format!("cannot publish to internal {exchange}"))
 }
 
 /// Returns true for a rejection such as a storage limit. A queue's own length limit is not one, because

@@ -1,8 +1,10 @@
-//! The broker's decisions in the handshake: the protocol, the login and the virtual host.
+//! The broker's decisions in the handshake: the protocol, the login and the virtual host. A client
+//! can later replace its token.
 
 use std::sync::Arc;
 
 use amqp::frame::{self, PROTOCOL_HEADER};
+use amqp::method::ConnectionUpdateSecretOk;
 use amqp::session::{Login, Session};
 use amqp::{Exception, ReplyCode, ShortString};
 use chassis::wire::{CloseReason, Reply};
@@ -11,7 +13,7 @@ use mutex::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::{Connection, Phase};
-use crate::auth::may_open;
+use crate::auth::{may_open, may_replace};
 use crate::client::{Client, VirtualHost};
 use crate::errors::forced;
 use crate::throttle::Throttle;
@@ -56,7 +58,7 @@ impl Connection {
             server: Arc::clone(&self.server),
             endpoints: self.endpoints,
             listing: self.listing.clone(),
-            caller: caller.clone(),
+            current_caller: Mutex::new(caller.clone()),
             user: caller.name().unwrap_or(&login.user).to_owned(),
             name: ShortString::from(login.client_name.as_str()).to_string(),
             accepts_cancel: login.accepts_cancel,
@@ -66,7 +68,8 @@ impl Connection {
             session: owner.id(),
             generated_queues: Mutex::default(),
         };
-        self.phase = Phase::Open { client: Arc::new(client), owner: Some(owner) };
+        self.phase =
+            Phase::Open { client: Arc::new(client), caller: caller.clone(), owner: Some(owner) };
         self.heartbeats = self.heartbeat_timeout().map(|timeout| {
             let period = timeout / 2;
             let mut heartbeats = interval_at(Instant::now() + period, period);
@@ -74,6 +77,22 @@ impl Connection {
             heartbeats
         });
         self.session.accept_virtual_host(self.out.tail());
+        Ok(())
+    }
+
+    /// Replaces the token, so that the connection outlasts the expiry or the removal of the old one.
+    pub(super) fn update_secret(&mut self, secret: &[u8]) -> Result<(), Exception> {
+        let Phase::Open { client, caller, .. } = &mut self.phase else {
+            return Err(Exception::new(ReplyCode::CommandInvalid, "the connection is not open"));
+        };
+        let token = String::from_utf8_lossy(secret);
+        let new = self.server.authenticate(&token, self.endpoints.client.ip());
+        // As in RabbitMQ, the code is not that of a failed login, which would be a channel error.
+        let new = new.map_err(|error| Exception::new(ReplyCode::NotAllowed, error.detail))?;
+        may_replace(caller, &new)?;
+        client.current_caller.lock().clone_from(&new);
+        *caller = new;
+        ConnectionUpdateSecretOk {}.encode(0, self.out.tail());
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use amqp::frame::{HEARTBEAT, PROTOCOL_HEADER};
-use amqp::method::{ConnectionOpen, ConnectionStartOk};
+use amqp::method::{ConnectionOpen, ConnectionStartOk, ConnectionUpdateSecret};
 use amqp::session::{Event, Login, Session, Tuning};
 use amqp::{Exception, Frame};
 use broker_core::sessions;
@@ -66,7 +66,7 @@ enum Phase {
     AwaitingHeader,
     AwaitingLogin,
     LoggedIn { caller: Caller, login: Login },
-    Open { client: Arc<Client>, owner: Option<sessions::Session> },
+    Open { client: Arc<Client>, caller: Caller, owner: Option<sessions::Session> },
 }
 
 #[expect(clippy::large_enum_variant, reason = "a box would cost each frame an allocation")]
@@ -81,7 +81,7 @@ impl Protocol for Connection {
     /// The login timeout covers the whole handshake, also without authentication.
     fn caller(&self) -> Option<&Caller> {
         match &self.phase {
-            Phase::Open { client, .. } => Some(&client.caller),
+            Phase::Open { caller, .. } => Some(caller),
             _ => None,
         }
     }
@@ -166,7 +166,7 @@ impl Connection {
             common_name: accepted.common_name.clone(),
             listing: accepted.listing.clone(),
             phase: Phase::AwaitingHeader,
-            session: Session::new(tuning, server.broker.limits.max_message_bytes),
+            session: Session::new(tuning, server.max_body_bytes),
             channels: ChannelSet::default(),
             out: Parts::default(),
             heartbeats: None,
@@ -196,6 +196,10 @@ impl Connection {
             Some(Event::Open { virtual_host }) => {
                 let virtual_host = VirtualHost::new(&virtual_host);
                 self.open(virtual_host).map_err(|error| error.in_method(ConnectionOpen::ID))?;
+            }
+            Some(Event::UpdateSecret(update)) => {
+                let updated = self.update_secret(&update.new_secret);
+                updated.map_err(|error| error.in_method(ConnectionUpdateSecret::ID))?;
             }
             Some(Event::Close) => self.farewell = Some(Farewell::CloseOk),
             _ => (),

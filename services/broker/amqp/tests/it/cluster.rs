@@ -7,6 +7,7 @@ use amqp::Properties;
 use amqp::method::*;
 use broker_testkit::cluster_fixture::Cluster;
 use broker_testkit::cluster_node::Node;
+use chassis::testing::token_entry;
 use serde_json::json;
 use simulator::World;
 
@@ -28,8 +29,21 @@ pub(crate) async fn start_brokers(world: &World, count: usize) -> Cluster {
     .await
 }
 
+/// Starts three brokers with [`ADMIN`] and these entries of a tokens file.
+pub(crate) async fn start_with_tokens(world: &World, entries: &str) -> Cluster {
+    Cluster::start_prepared(world, 3, |broker| {
+        broker.settings = Some(json!({ "amqp": { "listen": [listener_address(broker)] } }));
+        broker.set_tokens(&(token_entry(ADMIN, "roles = ['admin']") + entries));
+    })
+    .await
+}
+
 pub(crate) async fn connect(broker: &Node) -> Client {
-    let handshake = Handshake { token: ADMIN, ..Handshake::default() };
+    connect_as(broker, ADMIN).await
+}
+
+pub(crate) async fn connect_as(broker: &Node, token: &str) -> Client {
+    let handshake = Handshake { token, ..Handshake::default() };
     Client::connect(listener_address(broker), handshake).await.unwrap()
 }
 

@@ -192,6 +192,11 @@ impl Buffer {
         self.update_credits(consumer);
     }
 
+    /// Returns the link that receives the settlement of a lease.
+    pub(super) fn link_of(&self, lease: Lease) -> Option<&Arc<Mailbox>> {
+        self.leases.get(&lease).map(|state| &state.link)
+    }
+
     /// Returns the links that have received a command whose effect a flush must wait for.
     pub(super) fn unflushed(&self) -> Vec<Arc<Mailbox>> {
         self.unflushed.iter().filter_map(Weak::upgrade).collect()
