@@ -15,12 +15,17 @@ from statistics import mean, median
 from .servers import TOOLS, Brokers, RabbitMq, Servers
 
 SYSTEMS: dict[str, Callable[[int], Servers]] = {"Quartet": Brokers, "RabbitMQ": RabbitMq}
-PARTS = ("rates", "failover", "memory")
-RATES = {
+PARTS = ("rates", "commits", "failover", "memory")
+MESSAGE_RATES = {
     "Messages per second, pipelined": ["pipelined"],
     "Messages per second, pipelined, one ack per 100": ["-ack-every=100", "pipelined"],
     "Messages per second, one at a time on each of 64 channels": ["sequential"],
 }
+COMMIT_RATES = {
+    "Commits of ten messages per second, one connection": ["commits"],
+    "Commits of ten messages per second, 16 connections": ["-clients=16", "commits"],
+}
+RATES = {"rates": MESSAGE_RATES, "commits": COMMIT_RATES}
 FAILOVER = "Leader killed: milliseconds to the next confirm and delivery"
 CLIENT_TIMEOUT_SECONDS = 1200
 STORED_MESSAGE_BYTES = 256
@@ -73,10 +78,11 @@ def measure_memory(servers: Servers, queues: int, messages: int) -> float:
 def measure(system: str, nodes: int, arguments: argparse.Namespace) -> Iterator[tuple[str, float]]:
     """Yields the workload and the result of each run."""
     has_failover = "failover" in arguments.only and nodes > 1
-    if "rates" in arguments.only or has_failover:
+    rates = [rate for part in RATES if part in arguments.only for rate in RATES[part].items()]
+    if rates or has_failover:
         with SYSTEMS[system](nodes) as servers:
-            for run in range(arguments.runs if "rates" in arguments.only else 0):
-                for number, (name, workload) in enumerate(RATES.items()):
+            for run in range(arguments.runs):
+                for number, (name, workload) in enumerate(rates):
                     yield name, measure_rate(servers, f"rate-{run}-{number}", workload, arguments.seconds)
             for run in range(arguments.runs if has_failover else 0):
                 yield FAILOVER, measure_failover(servers, f"failover-{run}")
@@ -89,7 +95,7 @@ def measure(system: str, nodes: int, arguments: argparse.Namespace) -> Iterator[
 def print_table(samples: dict[Row, dict[str, list[float]]], systems: list[str]) -> None:
     print(f"| Workload | Nodes | {' | '.join(systems)} |")
     print("| --- " * (2 + len(systems)) + "|")
-    order = [*RATES, FAILOVER]
+    order = [*MESSAGE_RATES, *COMMIT_RATES, FAILOVER]
     for row in sorted(samples, key=lambda row: order.index(row.workload) if row.workload in order else len(order)):
         ours, *others = (median(samples[row][system]) for system in systems)
         cells = [f"{ours:,.0f}", *(f"{other:,.0f} ({ours / other:.2g}×)" for other in others)]

@@ -21,6 +21,7 @@ const (
 	maxBacklog   = 4 * window
 	channels     = 64
 	fillChannels = 8
+	commitSize   = 10
 	warmUp       = 500 * time.Millisecond
 )
 
@@ -30,6 +31,7 @@ var (
 	size     = flag.Int("bytes", 1024, "the size of a body")
 	seconds  = flag.Float64("seconds", 2, "the duration of a measurement of a rate")
 	ackEvery = flag.Int("ack-every", 1, "the deliveries that one ack of the pipelined workload covers")
+	clients  = flag.Int("clients", 1, "the connections of the commits workload")
 	leader   = flag.Int("leader", 0, "the process that the failover workload kills")
 	queues   = flag.Int("queues", 0, "the queues to fill")
 	messages = flag.Int("messages", 0, "the messages in each of those queues")
@@ -136,6 +138,40 @@ func sequential() float64 {
 	return rate(&delivered)
 }
 
+// commits returns the commits per second of connections that each publish commitSize messages per transaction.
+func commits() float64 {
+	var committed atomic.Int64
+	body := make([]byte, *size)
+	for range *clients {
+		channel := must(connect().Channel())
+		check(channel.Tx())
+		go func() {
+			for {
+				for range commitSize {
+					publish(channel, *queue, body)
+				}
+				check(channel.TxCommit())
+				committed.Add(1)
+			}
+		}()
+	}
+	perSecond := rate(&committed)
+	awaitStored(committed.Load() * commitSize)
+	return perSecond
+}
+
+// awaitStored fails unless the queue reports at least count messages. RabbitMQ's count can lag.
+func awaitStored(count int64) {
+	channel := must(connect().Channel())
+	for range 100 {
+		if int64(must(channel.QueueDeclarePassive(*queue, true, false, false, false, nil)).Messages) >= count {
+			return
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+	log.Panic("the queue lacks committed messages")
+}
+
 // failover returns the milliseconds from the kill of the leader until a later message is confirmed and delivered.
 func failover() float64 {
 	if *leader <= 1 {
@@ -202,6 +238,8 @@ func main() {
 		fmt.Println(pipelined())
 	case "sequential":
 		fmt.Println(sequential())
+	case "commits":
+		fmt.Println(commits())
 	case "failover":
 		fmt.Println(failover())
 	case "fill":
