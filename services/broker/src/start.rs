@@ -22,7 +22,7 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
 
     // This comes first, because requests are rejected in these formats during startup.
     broker_sqs::register_error_format(&context.faces);
-    broker_streams::register_error_format(&context.faces);
+    context.faces.set([broker_streams::ERROR_FORMAT, broker_http::MANAGEMENT_ERROR_FORMAT]);
     context.bounds.set(broker_admin::LIMIT_OVERRIDES);
     context.check_options(&["/v1/", "/streams/"]);
     let connections = context.listeners().connections();

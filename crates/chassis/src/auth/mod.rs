@@ -24,6 +24,8 @@ use std::sync::Arc;
 
 use api::auth::Role;
 use api::problem::Code;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use http::header::{self, AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Method, Request};
 
@@ -109,7 +111,10 @@ impl Authenticator {
         let headers = request.headers();
         // Only an API that authenticates its clients itself accepts a token without a scheme.
         let bare_token = if is_service_auth { etcd_token(headers) } else { None };
-        let token = bare_token.or_else(|| token(headers)).or_else(|| cookie_token(headers));
+        let token = bare_token.or_else(|| token(headers));
+        let accepts_basic = token.is_none() && rules::accepts_basic(self.rules, request);
+        let password = if accepts_basic { basic_password(headers) } else { None };
+        let token = token.or(password.as_deref()).or_else(|| cookie_token(headers));
         let Some(grant) = token.and_then(|token| self.tokens.find(token, self.clock.unix_ms()))
         else {
             let address = peer_address(request.extensions()).map(|peer| peer.ip());
@@ -262,6 +267,19 @@ fn token(headers: &HeaderMap) -> Option<&str> {
         _ => return None,
     };
     (!token.is_empty()).then_some(token)
+}
+
+/// Extracts the password of HTTP Basic (RFC 7617).
+fn basic_password(headers: &HeaderMap) -> Option<String> {
+    let value = headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, encoded) = value.trim().split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let credentials = STANDARD.decode(encoded.trim()).ok()?;
+    let credentials = String::from_utf8_lossy(&credentials);
+    let (_user, password) = credentials.split_once(':')?;
+    Some(password.trim().to_owned())
 }
 
 /// A token as etcd clients send it: without a scheme, in `authorization` or in gRPC's `token`.

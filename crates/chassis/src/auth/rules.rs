@@ -37,13 +37,14 @@ pub struct Rule {
     write: Need,
     delete: Need,
     internal: &'static [&'static str],
+    accepts_basic: bool,
 }
 
 /// Creates a rule. `read` applies to GET and HEAD, and `write` to all other methods. The pattern
 /// `*` matches every remaining route.
 #[must_use]
 pub const fn rule(pattern: &'static str, read: Need, write: Need) -> Rule {
-    Rule { pattern, read, write, delete: write, internal: &[] }
+    Rule { pattern, read, write, delete: write, internal: &[], accepts_basic: false }
 }
 
 impl Rule {
@@ -58,6 +59,16 @@ impl Rule {
     #[must_use]
     pub const fn internal(self, internal: &'static [&'static str]) -> Self {
         Self { internal, ..self }
+    }
+
+    /// Also accepts the token as the password of HTTP Basic, with any user name. A browser sends such
+    /// credentials by itself, so the route must have no effect.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn accept_basic(self) -> Self {
+        Self { accepts_basic: true, ..self }
     }
 
     fn of(&self, method: &Method) -> Need {
@@ -104,6 +115,12 @@ pub(super) enum Names<'a> {
     /// All names, because the request lacks this query parameter, which would narrow it.
     Unscoped(&'static str),
     Prefix(Cow<'a, [u8]>),
+}
+
+/// Returns true if the route of a request accepts HTTP Basic.
+pub(super) fn accepts_basic<B>(rules: &[Rule], request: &Request<B>) -> bool {
+    let pattern = route(request.extensions());
+    rules.iter().any(|rule| rule.accepts_basic && Some(rule.pattern) == pattern)
 }
 
 /// Resolves the requirement of a request. An unknown path needs authentication before it gets 404.

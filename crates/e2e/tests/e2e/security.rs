@@ -16,8 +16,9 @@ use crate::node::{LONG_ELECTION_TIMEOUT, Node, ok, replicas_with_tls, trio_with_
 const OPEN: [(&str, &str); 3] =
     [("coordinator", "/v1/cluster"), ("coordinator", "/version"), ("gateway", "/v1/cluster")];
 /// Paths that are authorized by the names in the request, not by the path.
-const AUTHORIZED_BY_CONTENT: [(&str, &str); 13] = [
+const AUTHORIZED_BY_CONTENT: [(&str, &str); 14] = [
     ("broker", "/"),
+    ("broker", "/api/queues"),
     ("broker", "/v1/plan"),
     ("replica", "/v1/batch"),
     ("replica", "/v1/batch/get"),

@@ -9,4 +9,4 @@ mod config;
 mod handlers;
 
 pub use config::StreamsSettings;
-pub use handlers::{ROOT, RULES, openapi, protocol_of, register_error_format, router};
+pub use handlers::{ERROR_FORMAT, ROOT, RULES, openapi, protocol_of, router};

@@ -28,6 +28,7 @@ use super::consumers::{QUEUE_CONSUMERS, QUEUE_STREAM};
 use super::exchanges::bindings::{ALL_BINDINGS, BINDING, EXCHANGE_BINDINGS, QUEUE_BINDINGS};
 use super::exchanges::{EXCHANGE, EXCHANGE_MESSAGES, EXCHANGES};
 use super::live::{LIVE_PUBLISH, LIVE_REQUEST, LIVE_SUBSCRIBE, LIVE_SUBSCRIPTIONS};
+use super::management::{ALL_QUEUES, HOST_QUEUE, HOST_QUEUES};
 
 /// The rules of the native API.
 pub const RULES: &[Rule] = &[
@@ -92,6 +93,10 @@ pub const RULES: &[Rule] = &[
     rule(LIVE_SUBSCRIPTIONS, Below(Read, "prefix"), All(Admin)),
     // The handler authorizes each resource that the body names.
     rule(api::plan::PLAN, Known, Known),
+    // The handlers authorize each queue.
+    rule(ALL_QUEUES, Known, Known).accept_basic(),
+    rule(HOST_QUEUES, Known, Known).accept_basic(),
+    rule(HOST_QUEUE, Known, Known).accept_basic(),
     rule(STORAGE_LIMITS, All(Read), All(Admin)),
     // The administrator of a prefix must not be able to raise its limit.
     rule(STORAGE_LIMIT, Named(Read), All(Admin)),

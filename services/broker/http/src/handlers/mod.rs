@@ -19,6 +19,7 @@ mod consumers;
 mod exchanges;
 mod extract;
 mod live;
+mod management;
 mod messages;
 mod node_header;
 mod patch;
@@ -64,16 +65,17 @@ use node_header::WithNodeHeader;
 
 pub use authz::RULES;
 pub use extract::write_extract;
+pub use management::MANAGEMENT_ERROR_FORMAT;
 
 /// The introduction of the API reference.
 const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. Any broker accepts \
     any request and forwards it to the leader of the partition or queue. A publish, send or ack \
     succeeds only after a majority of the replicas has it on disk. Errors are \
-    `application/problem+json` documents with a stable `code`; the SQS and Durable Streams APIs \
-    use the error formats of their protocols.";
+    `application/problem+json` documents with a stable `code`; the SQS, Durable Streams and \
+    RabbitMQ APIs use the error formats of their protocols.";
 
 /// The native API's sections of the API reference, in order.
-const TAGS: [(&str, &str); 8] = [
+const TAGS: [(&str, &str); 9] = [
     ("topics", "Partitioned, append-only logs that any number of clients can read by offset."),
     ("subscriptions", "Durable consumer groups of a topic, with pull or webhook delivery."),
     ("consumer-groups", "The members, offsets and lag of the groups of Kafka clients."),
@@ -82,6 +84,7 @@ const TAGS: [(&str, &str); 8] = [
     ("exchanges", "Routing of published messages to queues and topics, by key or attributes."),
     ("live", "Publish-subscribe and request-reply without storage, shared with NATS clients."),
     ("storage-limits", "Limits of the total size of the messages under a name prefix."),
+    ("rabbitmq", "The queue routes of RabbitMQ's management API. A Basic password can be the token."),
 ];
 
 /// The resources whose writes take preconditions and `dry_run`.
@@ -117,6 +120,7 @@ pub fn public(broker: Arc<Broker>, other_apis: Vec<Router<Arc<Broker>>>) -> (Rou
         .merge(request_reply::router())
         .merge(consume::router())
         .merge(consumers::router())
+        .merge(management::router())
         .merge(storage_limits::router());
     for api in other_apis {
         router = router.merge(api);
@@ -157,6 +161,7 @@ pub fn openapi() -> OpenApi {
     document.merge(consume::openapi());
     document.merge(consumers::Api::openapi());
     document.merge(storage_limits::Api::openapi());
+    document.merge(management::Api::openapi());
     exchanges::describe(&mut document);
     closed_schemas::merge_parts(&mut document);
     chassis::resource::describe(&mut document, &RESOURCES);

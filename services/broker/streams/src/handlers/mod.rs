@@ -25,7 +25,7 @@ use broker_core::Broker;
 use broker_core::streams::Start;
 use chassis::auth::Need::Named;
 use chassis::auth::{Rule, rule};
-use chassis::error_formats::{ErrorFormats, Render};
+use chassis::error_formats::Render;
 use chassis::extract::Path;
 use chassis::routing::{MethodRouterExt as _, put};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -111,10 +111,8 @@ pub fn protocol_of(request: &axum::extract::Request) -> Option<&'static str> {
     request.uri().path().starts_with(ROOT).then_some(PROTOCOL)
 }
 
-/// Makes the shared middleware reject a request under [`ROOT`] in the format of the protocol.
-pub fn register_error_format(formats: &ErrorFormats) {
-    formats.set([(ROOT, failure::render as Render)]);
-}
+/// The format in which the shared middleware rejects a request under [`ROOT`].
+pub const ERROR_FORMAT: (&str, Render) = (ROOT, failure::render);
 
 /// Adds the browser security headers, which prevent MIME sniffing.
 fn secure(headers: &mut HeaderMap) {
