@@ -21,7 +21,7 @@ pub enum LimitOverride {
     Length,
 }
 
-/// The paths that override a limit. Clones share them.
+/// The paths and route patterns that override a limit. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct LimitOverrides(Arc<OnceLock<&'static [(&'static str, LimitOverride)]>>);
 
@@ -31,8 +31,10 @@ impl LimitOverrides {
         let _ = self.0.set(overrides);
     }
 
-    pub(crate) fn for_path(&self, path: &str) -> Option<LimitOverride> {
-        self.0.get()?.iter().find(|(listed, _)| *listed == path).map(|(_, limit)| *limit)
+    pub(crate) fn for_request(&self, path: &str, route: Option<&str>) -> Option<LimitOverride> {
+        let mut overrides = self.0.get()?.iter();
+        let found = overrides.find(|(listed, _)| *listed == path || Some(*listed) == route);
+        found.map(|(_, limit)| *limit)
     }
 }
 

@@ -1,5 +1,6 @@
 """pika with curl, boto3 and librdkafka on the same queues and topics."""
 
+import base64
 import json
 import os
 import subprocess
@@ -169,6 +170,33 @@ class Protocols(ClusterTest):
             request = requests.get(timeout=WAIT_SECONDS)
             self.assertEqual(request[tenant], "acme")
             self.assertLess(len(str(request)), 8_192)
+
+    def test_every_api_delivers_largest_body(self):
+        channel = self.confirming_channel()
+        channel.exchange_declare("scans", "fanout")
+        for queue in ("scans-rest", "scans-sqs"):
+            channel.queue_declare(queue)
+            channel.queue_bind(queue, "scans")
+        self.servers.rest("PUT", "topics/scans", {})
+        self.servers.rest("POST", "exchanges/scans/bindings", {"destination_type": "topic", "destination": "scans"})
+        url, requests = self.webhook()
+        self.servers.rest("PUT", "topics/scans/subscriptions/hook", {"push": {"url": url, "format": "raw"}})
+        self.servers.rest("PUT", "topics/scans/subscriptions/pulled", {})
+        body = os.urandom(10 << 20)
+        encoded = base64.b64encode(body).decode()
+        channel.basic_publish("scans", "", body)
+
+        (received,) = self.curl("queues/scans-rest/receive", "--data", '{"wait_seconds":20}')["messages"]
+        (pulled,) = self.curl("topics/scans/subscriptions/pulled/pull", "--data", '{"wait_seconds":20}')["messages"]
+        stream = ["curl", "-sN", "--noproxy", "*", "-H", "accept: text/event-stream", "--max-time", str(WAIT_SECONDS)]
+        events = subprocess.check_output([*stream, f"{self.endpoint}/v1/topics/scans/messages?limit=1&from=earliest"])
+        streamed = next(json.loads(line[5:]) for line in events.splitlines() if line.startswith(b"data:"))
+        # assertEqual would print the bodies.
+        for message in (received, pulled, streamed):
+            self.assertTrue(message["data_base64"] == encoded)
+        self.assertTrue(self.receive_with_sqs("scans-sqs")["Body"] == encoded)
+        self.assertTrue(self.consume_with_kafka("scans").value() == body)
+        self.assertEqual(requests.get(timeout=WAIT_SECONDS)["content-length"], str(len(body)))
 
     def test_forged_attributes_do_not_break_amqp_consumer(self):
         channel = self.channel()

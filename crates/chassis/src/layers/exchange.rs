@@ -151,7 +151,8 @@ impl ResponseContext {
             } else {
                 let path = request.uri().path();
                 self.error_format = middleware.error_formats.for_request(path, request.headers());
-                profile.limit_override = middleware.limit_overrides.for_path(path);
+                let route = request_info::route(request.extensions());
+                profile.limit_override = middleware.limit_overrides.for_request(path, route);
             }
             if headers.has_prefix {
                 self.prefix = prefix(middleware, request);

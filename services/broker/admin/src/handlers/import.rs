@@ -6,11 +6,13 @@ use archive::extract::{
     MessageImport, MessageImportResponse, QUEUE_IMPORT_ROUTE, TOPIC_IMPORT_ROUTE,
 };
 use axum::Router;
-use axum::extract::State;
+use axum::body::HttpBody as _;
+use axum::extract::{Request, State};
 use broker_core::Broker;
 use broker_core::handlers::params::{BinaryPayload, ExtendedName};
 use broker_core::partial_restore::import::{self, QueueBatch, TopicBatch};
 use broker_core::partial_restore::state;
+use chassis::budget::Charge;
 use chassis::extract::{Body, Json, Path};
 use chassis::problem::Problem;
 use chassis::routing::post;
@@ -19,6 +21,8 @@ use messaging::partition::{MAX_PRODUCER_NUMBER, Producer};
 
 /// Maximum length of a producer ID, an idempotency key or the prefix of deduplication IDs.
 const MAX_ID_BYTES: usize = 128;
+/// Maximum size of a request, instead of `limits.max_body_bytes`. It exceeds the largest log entry.
+const MAX_REQUEST_BYTES: u64 = 16 << 20;
 
 #[derive(utoipa::OpenApi)]
 #[openapi(paths(into_topic, into_queue))]
@@ -46,9 +50,9 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 async fn into_topic(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
-    Body(body): Body,
+    request: Request,
 ) -> Result<Json<MessageImportResponse>, Problem> {
-    let request = decode(&body)?;
+    let (request, _charge) = read(request).await?;
     if let MessageImport::TopicState(request) = request {
         state::into_topic(&broker, &topic, request).await?;
         return Ok(Json(MessageImportResponse::default()));
@@ -82,9 +86,9 @@ async fn into_topic(
 async fn into_queue(
     State(broker): State<Arc<Broker>>,
     Path(ExtendedName(queue)): Path<ExtendedName>,
-    Body(body): Body,
+    request: Request,
 ) -> Result<Json<MessageImportResponse>, Problem> {
-    let request = decode(&body)?;
+    let (request, _charge) = read(request).await?;
     if let MessageImport::QueueState(request) = request {
         state::into_queue(&broker, &queue, request).await?;
         return Ok(Json(MessageImportResponse::default()));
@@ -103,8 +107,14 @@ async fn into_queue(
     Ok(Json(import::into_queue(&broker, &queue, &dedup_prefix, idempotency_key, batch).await?))
 }
 
-fn decode(mut body: &[u8]) -> Result<MessageImport, Problem> {
-    archive::read(&mut body).map_err(|_undecodable| malformed())
+/// Also returns the request's share of the memory budget, which the middleware does not charge here.
+async fn read(request: Request) -> Result<(MessageImport, Charge), Problem> {
+    let declared_bytes = request.body().size_hint().upper().unwrap_or(u64::MAX);
+    let mut charge = Charge::current();
+    charge.resize(declared_bytes.min(MAX_REQUEST_BYTES))?;
+    let Body(body) = Body::at_most(request, MAX_REQUEST_BYTES).await?;
+    let import = archive::read(&mut &body[..]).map_err(|_undecodable| malformed())?;
+    Ok((import, charge))
 }
 
 fn malformed() -> Problem {

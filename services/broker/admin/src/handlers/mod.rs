@@ -28,9 +28,14 @@ use chassis::problem::Problem;
 use utoipa::OpenApi as _;
 use utoipa::openapi::OpenApi;
 
-/// Capturing many groups can take longer than the request timeout.
-pub const LIMIT_OVERRIDES: &[(&str, LimitOverride)] =
-    &[(SNAPSHOT, LimitOverride::Time), (BASE_ROUTE, LimitOverride::Time)];
+/// Capturing many groups can take longer than the request timeout. A message that another protocol has
+/// stored can exceed the limit of a request body.
+pub const LIMIT_OVERRIDES: &[(&str, LimitOverride)] = &[
+    (SNAPSHOT, LimitOverride::Time),
+    (BASE_ROUTE, LimitOverride::Time),
+    (::archive::extract::TOPIC_IMPORT_ROUTE, LimitOverride::Length),
+    (::archive::extract::QUEUE_IMPORT_ROUTE, LimitOverride::Length),
+];
 
 /// The role that each route requires.
 pub const RULES: &[Rule] = &[

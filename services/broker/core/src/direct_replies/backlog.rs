@@ -15,8 +15,8 @@ use crate::retry::Backoff;
 use crate::route::Router;
 use crate::route::peer_probe::SUSPICION_TIMEOUT;
 
-/// Maximum size of the replies that wait for one broker.
-const MAX_BYTES: usize = 16 << 20;
+/// Maximum size of the replies that wait for one broker. It holds three of the largest messages.
+const MAX_BYTES: usize = 32 << 20;
 /// Maximum number of replies that are sent together.
 const BATCH_REPLIES: usize = 1_024;
 /// The size at which a batch is complete.

@@ -12,8 +12,8 @@ use mutex::Mutex;
 use super::ReplyOutcome;
 use super::address::{Address, MailboxId};
 
-/// Maximum size of the unread replies in one mailbox. It exceeds the largest message.
-const MAX_MAILBOX_BYTES: usize = 16 << 20;
+/// Maximum size of the unread replies in one mailbox. It holds three of the largest messages.
+const MAX_MAILBOX_BYTES: usize = 32 << 20;
 /// Maximum size of the unread replies in all mailboxes.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
 /// The size up to which a mailbox is exempt from [`MAX_TOTAL_BYTES`], so that stalled requesters cannot
