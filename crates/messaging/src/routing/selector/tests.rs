@@ -25,7 +25,7 @@ pub(super) fn headers() -> Arguments {
 fn truth(term: &str) -> Option<bool> {
     let mut text = String::new();
     for (index, part) in term.split('$').enumerate() {
-        if index % 2 == 0 {
+        if index.is_multiple_of(2) {
             text.push_str(part);
         } else {
             text.push_str(&format!("{{'ident',<<\"{part}\">>}}"));
@@ -155,7 +155,7 @@ fn pattern_with_many_wildcards_is_matched_without_backtracking() {
 fn naive_like(pattern: &[char], text: &[char]) -> bool {
     match pattern {
         [] => text.is_empty(),
-        ['!', literal, rest @ ..] => text.first() == Some(literal) && naive_like(rest, &text[1..]),
+        ['!', escaped, rest @ ..] => text.first() == Some(escaped) && naive_like(rest, &text[1..]),
         ['%', rest @ ..] => (0..=text.len()).any(|skipped| naive_like(rest, &text[skipped..])),
         ['_', rest @ ..] => !text.is_empty() && naive_like(rest, &text[1..]),
         [literal, rest @ ..] => text.first() == Some(literal) && naive_like(rest, &text[1..]),
