@@ -77,8 +77,9 @@ impl Dispatcher {
     /// Iterates over the messages in the order in which a single unlimited batch would contain
     /// them.
     pub fn upcoming(&self) -> impl Iterator<Item = u64> + '_ {
-        let ready =
-            self.ready.iter().map(|(priority, id)| Candidate { priority: Reverse(priority), id });
+        let ready = self
+            .ready_in_order()
+            .map(|(priority, id)| Candidate { priority: Reverse(priority), id });
         let mut ready = ready.peekable();
         // Messages that are unblocked by a predecessor in that batch.
         let mut successors = BTreeSet::new();
@@ -123,7 +124,7 @@ impl Dispatcher {
     /// Returns the next message of a batch. It continues the current group, which leaves other
     /// groups to other consumers, unless a message with a higher priority is ready.
     fn next_after(&self, successor: Option<u64>) -> Option<u64> {
-        let first = self.ready.first()?;
+        let first = self.next_ready()?;
         let has_top_priority = |id: &u64| self.ready.priority(*id) == self.ready.priority(first);
         successor.filter(has_top_priority).or(Some(first))
     }

@@ -44,6 +44,11 @@ impl Ready {
         self.levels.iter().rev().find_map(|level| level.ready.first())
     }
 
+    /// Iterates over the first message of each priority, from 0 up.
+    pub(super) fn heads(&self) -> impl Iterator<Item = Option<u64>> + '_ {
+        self.levels.iter().map(|level| level.ready.first())
+    }
+
     /// Returns the priority of a message, if it is ready.
     pub(super) fn priority(&self, id: u64) -> Option<u8> {
         let at = self.levels.iter().rposition(|level| level.ready.contains(id))?;
@@ -56,7 +61,7 @@ impl Ready {
         firsts.min().filter(|first| *first < id)
     }
 
-    /// Iterates over `(priority, id)` in delivery order.
+    /// Iterates over `(priority, id)` in strict priority order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, u64)> + '_ {
         let levels = self.levels.iter().enumerate().rev();
         levels.flat_map(|(priority, level)| level.ready.iter().map(move |id| (priority, id)))

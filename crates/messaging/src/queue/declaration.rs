@@ -2,14 +2,18 @@
 //!
 //! The arguments have the names and ranges that RabbitMQ gives them. An argument that changes a
 //! queue's behavior there is honored or rejected. Any other is ignored and not stored.
+//!
+//! The defaults of a quorum queue apply only to a declaration that records them, so a queue of an
+//! earlier release keeps its behavior.
 
 use serde::{Deserialize, Serialize};
 
 use super::options::TOP_LEVEL;
 use super::{DeadLetterExchange, LengthLimit, LengthOverflow, QueueOptions};
 use crate::config::QueueConfig;
-use crate::dispatch::MAX_HOLD_MS;
+use crate::dispatch::HIGH_PRIORITY;
 use crate::ids::Name;
+use crate::routing::virtual_host::{self, NameCollision};
 use crate::routing::{Arguments, Value};
 
 /// The capacity of a declared queue in messages. Its clients expect only the limits that they set.
@@ -20,6 +24,10 @@ const DECLARED_MAX_BYTES: u64 = 1 << 40;
 const MAX_TTL_MS: i64 = 3_650 * 86_400_000;
 /// Maximum number of redeliveries that a delivery limit can allow.
 const MAX_DELIVERY_LIMIT: i64 = 999_999;
+/// The delivery limit of a quorum queue that declares none.
+const DEFAULT_DELIVERY_LIMIT: i64 = 20;
+/// The consumer timeout for values below 1. RabbitMQ checks its timeouts at this interval.
+const TIMEOUT_CHECK_MS: i64 = 60_000;
 
 const EXPIRES: &str = "x-expires";
 const MESSAGE_TTL: &str = "x-message-ttl";
@@ -34,6 +42,9 @@ const DELIVERY_LIMIT: &str = "x-delivery-limit";
 const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 const DEAD_LETTER_STRATEGY: &str = "x-dead-letter-strategy";
 const GROUP_SIZE: &str = "x-quorum-initial-group-size";
+const QUEUE_TYPE: &str = "x-queue-type";
+/// Records that a quorum queue has the default delivery limit and weighted priorities.
+const QUORUM_DEFAULTS: &str = "x-quartet-quorum-defaults";
 
 /// The values that an argument can have.
 #[derive(Clone, Copy)]
@@ -49,7 +60,7 @@ enum Domain {
 }
 
 /// The arguments that become settings, in the order in which declarations are compared.
-const SETTINGS: [(&str, Domain); 11] = [
+const SETTINGS: [(&str, Domain); 10] = [
     (EXPIRES, Domain::Integer { min: 1, max: MAX_TTL_MS }),
     (MESSAGE_TTL, Domain::Integer { min: 0, max: MAX_TTL_MS }),
     (DEAD_LETTER_EXCHANGE, Domain::ShortText),
@@ -61,23 +72,24 @@ const SETTINGS: [(&str, Domain); 11] = [
     (SINGLE_ACTIVE_CONSUMER, Domain::Flag),
     // A negative limit means none.
     (DELIVERY_LIMIT, Domain::Integer { min: i64::MIN, max: MAX_DELIVERY_LIMIT }),
-    (CONSUMER_TIMEOUT, Domain::Integer { min: 1, max: MAX_HOLD_MS.cast_signed() }),
 ];
 
 /// The arguments that are validated and stored, but not compared. Every queue is replicated and keeps
 /// its bodies on disk, which satisfies each type and mode.
-const HINTS: [(&str, Domain); 4] = [
-    ("x-queue-type", Domain::OneOf(&["classic", "quorum"])),
+const HINTS: [(&str, Domain); 7] = [
+    (CONSUMER_TIMEOUT, Domain::Integer { min: 1, max: MAX_TTL_MS }),
+    (QUORUM_DEFAULTS, Domain::Flag),
+    (virtual_host::ARGUMENT, Domain::ShortText),
+    (QUEUE_TYPE, Domain::OneOf(&["classic", "quorum"])),
     ("x-queue-mode", Domain::OneOf(&["default", "lazy"])),
     (DEAD_LETTER_STRATEGY, Domain::OneOf(&["at-most-once", "at-least-once"])),
     (GROUP_SIZE, Domain::Integer { min: 1, max: 255 }),
 ];
 
 /// The arguments of stream queues and of plugins.
-const UNSUPPORTED: [&str; 5] = [
+const UNSUPPORTED: [&str; 4] = [
     "x-max-age",
     "x-stream-max-segment-size-bytes",
-    "x-stream-filter-size-bytes",
     "x-initial-cluster-size",
     "x-message-deduplication",
 ];
@@ -151,6 +163,27 @@ impl Domain {
     }
 }
 
+/// Replaces a value that RabbitMQ does not check with one of the same effect in the argument's domain.
+/// Returns `None` if the value has no effect.
+fn normalize(argument: &str, value: &Value, is_quorum: bool) -> Option<Value> {
+    let integer = match (argument, value.as_integer()) {
+        (QUEUE_TYPE, _) if value.as_text() == Some("undefined") => return None,
+        (DELIVERY_LIMIT, None) if is_quorum => return None,
+        (DELIVERY_LIMIT, Some(limit)) if limit > MAX_DELIVERY_LIMIT => -1,
+        (CONSUMER_TIMEOUT, None) if *value == Value::Null => return None,
+        (CONSUMER_TIMEOUT, Some(..=0)) => TIMEOUT_CHECK_MS,
+        // Any other type disables the timeout.
+        (CONSUMER_TIMEOUT, timeout) => timeout.unwrap_or(MAX_TTL_MS).min(MAX_TTL_MS),
+        (GROUP_SIZE, Some(size)) => size.min(u8::MAX.into()),
+        _ => return Some(value.clone()),
+    };
+    Some(integer.into())
+}
+
+fn is_quorum(arguments: &Arguments) -> bool {
+    arguments.get(QUEUE_TYPE).and_then(Value::as_text) == Some("quorum")
+}
+
 impl Declaration {
     /// Validates the arguments, and keeps those that have a meaning.
     ///
@@ -165,8 +198,9 @@ impl Declaration {
         let mut arguments = Arguments::new();
         for (argument, domain) in SETTINGS.into_iter().chain(HINTS) {
             let Some(value) = given.get(argument) else { continue };
-            domain.check(value).map_err(|reason| InvalidArgument { argument, reason })?;
-            arguments.insert(argument, value.clone());
+            let Some(value) = normalize(argument, value, is_quorum(given)) else { continue };
+            domain.check(&value).map_err(|reason| InvalidArgument { argument, reason })?;
+            arguments.insert(argument, value);
         }
         let is_set =
             |name: &&str| given.get(name).is_some_and(|value| value.as_bool() != Some(false));
@@ -180,6 +214,50 @@ impl Declaration {
             return Err(InvalidArgument { argument: DEAD_LETTER_ROUTING_KEY, reason });
         }
         Ok(Self { durable, auto_delete, arguments })
+    }
+
+    /// Adds the defaults of a new queue.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_defaults(mut self) -> Self {
+        if is_quorum(&self.arguments) && self.arguments.get(QUORUM_DEFAULTS).is_none() {
+            self.arguments.insert(QUORUM_DEFAULTS, true);
+        }
+        self
+    }
+
+    /// Records the virtual host that creates the queue `name`.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn claimed(mut self, name: &Name, namespace: &str) -> Self {
+        virtual_host::claim(&mut self.arguments, name, namespace);
+        self
+    }
+
+    /// Adopts the defaults and the virtual host of the declaration that this one replaces.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the two name different virtual hosts.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn replacing(mut self, stored: &Self, name: &Name) -> Result<Self, NameCollision> {
+        virtual_host::inherit(&mut self.arguments, &stored.arguments, name)?;
+        Ok(if stored.has_quorum_defaults() { self.with_defaults() } else { self })
+    }
+
+    fn has_quorum_defaults(&self) -> bool {
+        is_quorum(&self.arguments)
+            && self.arguments.get(QUORUM_DEFAULTS).and_then(Value::as_bool) == Some(true)
+    }
+
+    pub(super) fn has_weighted_priorities(&self) -> bool {
+        self.has_quorum_defaults() && self.arguments.get(MAX_PRIORITY).is_none()
     }
 
     /// The `durable` flag. It is only compared, because every queue is stored.
@@ -225,8 +303,13 @@ impl Declaration {
             ttl_ms: self.number(MESSAGE_TTL),
             ..QueueConfig::default()
         };
-        // The limit counts redeliveries.
-        config.policy.max_deliveries = self.number(DELIVERY_LIMIT).map(|limit: u32| limit + 1);
+        if self.has_weighted_priorities() {
+            config.max_priority = HIGH_PRIORITY;
+        }
+        let default_limit = self.has_quorum_defaults().then_some(DEFAULT_DELIVERY_LIMIT);
+        let limit = self.number(DELIVERY_LIMIT).or(default_limit);
+        let redeliveries = limit.and_then(|limit| u32::try_from(limit).ok());
+        config.policy.max_deliveries = redeliveries.map(|count| count.saturating_add(1));
         config
     }
 
@@ -289,11 +372,13 @@ impl Declaration {
             return Ok(());
         }
         let current = effective_arguments(config, options);
-        let requested = self.effective_arguments();
+        let requested =
+            [self.effective_arguments(), self.clone().with_defaults().effective_arguments()];
         let initial = original.map(Self::effective_arguments);
         for (argument, _) in SETTINGS {
             let received = self.arguments.get(argument);
-            let is_in_effect = requested.get(argument) == current.get(argument);
+            let is_in_effect =
+                requested.iter().any(|requested| requested.get(argument) == current.get(argument));
             let is_changed = initial
                 .as_ref()
                 .is_none_or(|initial| initial.get(argument) != current.get(argument));
@@ -330,7 +415,6 @@ fn effective_arguments(config: &QueueConfig, options: &QueueOptions) -> Argument
         (MAX_LENGTH_BYTES, limit.bytes),
         (MAX_PRIORITY, Some(options.priority_range.unwrap_or(config.max_priority).into())),
         (DELIVERY_LIMIT, redeliveries.map(u64::from)),
-        (CONSUMER_TIMEOUT, options.consumer_timeout_ms),
     ];
     let mut arguments = Arguments::new();
     for (argument, number) in numbers {
@@ -355,6 +439,10 @@ mod tests {
 
     fn declare(arguments: &[(&str, Value)]) -> Result<Declaration, InvalidArgument> {
         Declaration::new(true, false, &arguments.iter().cloned().collect())
+    }
+
+    fn quorum() -> (&'static str, Value) {
+        (QUEUE_TYPE, "quorum".into())
     }
 
     fn differing(
@@ -409,6 +497,61 @@ mod tests {
 
         let unlimited = declare(&[(DELIVERY_LIMIT, Value::Integer(-1))]).unwrap();
         assert_eq!(unlimited.config().policy.max_deliveries, None);
+    }
+
+    #[test]
+    fn values_that_rabbitmq_does_not_check_get_equivalent_settings() {
+        let deliveries = |limit: Value| {
+            let declaration = declare(&[quorum(), (DELIVERY_LIMIT, limit)]).unwrap();
+            declaration.with_defaults().config().policy.max_deliveries
+        };
+        assert_eq!(deliveries(MAX_DELIVERY_LIMIT.into()), Some(1_000_000));
+        assert_eq!(deliveries(i64::from(u32::MAX).into()), None);
+        assert_eq!(deliveries(Value::Integer(-1)), None);
+        assert_eq!(deliveries("5".into()), Some(21));
+        for (given, timeout_ms) in [
+            (Value::Integer(30 * 86_400_000), Some(30 * 86_400_000)),
+            (Value::Integer(i64::MAX), Some(MAX_TTL_MS.cast_unsigned())),
+            (Value::Bool(false), Some(MAX_TTL_MS.cast_unsigned())),
+            (Value::Integer(0), Some(60_000)),
+            (Value::Null, None),
+        ] {
+            let options = declare(&[(CONSUMER_TIMEOUT, given)]).unwrap().options("");
+            assert_eq!(options.consumer_timeout_ms, timeout_ms);
+        }
+        assert_eq!(declare(&[(GROUP_SIZE, i64::MAX.into())]).unwrap().replicas(), Some(u8::MAX));
+    }
+
+    #[test]
+    fn only_new_quorum_queue_gets_defaults() {
+        let name = Name::extended("q").unwrap();
+        let old = declare(&[quorum()]).unwrap();
+        let new = old.clone().with_defaults();
+        for (stored, max_deliveries) in [(&old, None), (&new, Some(21))] {
+            let config = stored.config();
+            let options = stored.options("");
+            assert_eq!(config.policy.max_deliveries, max_deliveries);
+            assert_eq!(options.has_weighted_priorities(&config), max_deliveries.is_some());
+            assert_eq!(differing(&[quorum()], &config, &options), None);
+            assert_eq!(old.clone().replacing(stored, &name).as_ref(), Ok(stored));
+        }
+        assert!(!old.options("").has_weighted_priorities(&new.config()));
+        let changed = QueueConfig { max_priority: 9, ..new.config() };
+        assert!(!new.options("").has_weighted_priorities(&changed));
+        let classic = declare(&[]).unwrap();
+        assert_eq!(classic.clone().with_defaults(), classic);
+    }
+
+    #[test]
+    fn omitted_delivery_limit_matches_changed_limit_of_either_default() {
+        let original = declare(&[quorum(), (DELIVERY_LIMIT, Value::Integer(3))]).unwrap();
+        for (max_deliveries, difference) in
+            [(None, None), (Some(21), None), (Some(9), Some(DELIVERY_LIMIT))]
+        {
+            let mut config = original.config();
+            config.policy.max_deliveries = max_deliveries;
+            assert_eq!(differing(&[quorum()], &config, &original.options("")), difference);
+        }
     }
 
     #[test]

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Declaration;
 use crate::config::QueueConfig;
-use crate::dispatch::LEVELS;
-use crate::ids::SessionId;
+use crate::dispatch::{HIGH_PRIORITY, LEVELS};
+use crate::ids::{Name, SessionId};
+use crate::routing::virtual_host::{self, NameCollision};
 
 /// The highest priority level of a queue.
 pub(super) const TOP_LEVEL: u8 = LEVELS as u8 - 1;
@@ -119,6 +120,25 @@ impl QueueOptions {
     #[must_use]
     pub fn rejects_at_limit(&self) -> bool {
         self.length_limit.is_some_and(|limit| limit.overflow != LengthOverflow::DropHead)
+    }
+
+    /// Checks that the virtual host with this `namespace` may use the queue `name`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another virtual host has created it.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn check_virtual_host(&self, name: &Name, namespace: &str) -> Result<(), NameCollision> {
+        let Some(declaration) = &self.declaration else { return Ok(()) };
+        virtual_host::check(declaration.arguments(), name, namespace)
+    }
+
+    /// Returns true if the queue still has the default priorities of a quorum queue.
+    pub(super) fn has_weighted_priorities(&self, config: &QueueConfig) -> bool {
+        config.max_priority == HIGH_PRIORITY
+            && self.declaration.as_ref().is_some_and(Declaration::has_weighted_priorities)
     }
 
     /// Maps a priority from 0 to 255 to one of the queue's levels. A higher priority never gets a

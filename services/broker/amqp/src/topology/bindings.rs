@@ -114,7 +114,7 @@ impl Client {
                 Destination::Exchange(exchange)
             }
             DestinationKind::Queue => {
-                let queue = self.virtual_host.qualify(request.destination)?;
+                let queue = self.queue_name(request.destination)?;
                 self.may_use_queue(Role::Write, &queue)
                     .or_else(|_| self.may_use_queue(Role::Consume, &queue))?;
                 Destination::Queue(queue)

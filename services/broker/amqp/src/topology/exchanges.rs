@@ -7,7 +7,9 @@ use broker_core::encoding::amqp::arguments;
 use broker_core::exchanges::{ExchangeError, check_command};
 use messaging::catalog::Changed;
 use messaging::ids::Name;
-use messaging::routing::{Deletion, Exchange, ExchangeSpec, RoutingCommand, RoutingError};
+use messaging::routing::{
+    Deletion, Exchange, ExchangeSpec, RoutingCommand, RoutingError, virtual_host,
+};
 
 use super::RESERVED_PREFIX;
 use crate::client::Client;
@@ -16,14 +18,6 @@ use crate::errors::{access_refused, exception, precondition_failed, with_retries
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
 
 impl Client {
-    /// Returns the broker's name for an exchange, which must not be the default one.
-    pub(super) fn exchange_name(&self, exchange: &str) -> Result<Name, Exception> {
-        if exchange.is_empty() {
-            return Err(access_refused("operation not permitted on the default exchange"));
-        }
-        self.virtual_host.qualify(exchange)
-    }
-
     pub(crate) async fn declare_exchange(
         &self,
         declare: &ExchangeDeclare,
@@ -32,20 +26,29 @@ impl Client {
             let name = self.exchange_name(&declare.exchange)?;
             self.may_inspect(&name)?;
             let get = || async {
+                if !self.sees_all_hosts() {
+                    self.check_exchange_name(&name).await?;
+                }
                 let found = self.broker().exchanges.get(&name).await;
                 found.map(drop).map_err(|error| self.exchange_exception(error))
             };
             return with_retries(get).await;
         }
-        let result = with_retries(|| self.create_exchange(declare)).await;
+        let result = with_retries(|| async {
+            let changed = self.create_exchange(declare).await?;
+            self.check_exchange_name(&self.exchange_name(&declare.exchange)?).await?;
+            Ok(changed)
+        });
+        let result = result.await;
         self.audit_change("exchange.declare", &declare.exchange, result)
     }
 
     /// Creates an exchange, or checks that the existing one is equivalent.
     async fn create_exchange(&self, declare: &ExchangeDeclare) -> Result<Changed, Exception> {
-        let spec = self.exchange_spec(declare)?;
+        let mut spec = self.exchange_spec(declare)?;
         let name = self.exchange_name(&declare.exchange)?;
         self.may_declare(&name)?;
+        virtual_host::claim(&mut spec.arguments, &name, self.virtual_host.namespace());
         let exchanges = &self.broker().exchanges;
         if let Err(denied) = self.may_create_exchange(&name, &spec) {
             let catalog = self.broker().node.current_catalog().await.map_err(exception)?;
@@ -91,10 +94,11 @@ impl Client {
         let alternate = match table.remove(ALTERNATE_EXCHANGE) {
             None => None,
             Some(value) => match value.as_str() {
-                Some("") | None => {
+                // The default exchange routes nothing as an alternate exchange.
+                Some("") => None,
+                None => {
                     return Err(precondition_failed(
-                        "invalid arg 'alternate-exchange': it must name an exchange other than the \
-                         default one",
+                        "invalid arg 'alternate-exchange': it must be a string",
                     ));
                 }
                 Some(exchange) => Some(self.virtual_host.qualify(exchange)?),
@@ -114,6 +118,7 @@ impl Client {
             let name = self.exchange_name(&delete.exchange)?;
             self.reject_reserved(&name)?;
             self.may(Role::Admin, name.as_str())?;
+            self.check_exchange_name(&name).await?;
             let deletion = if delete.if_unused { Deletion::IfUnused } else { Deletion::Always };
             let deleted = self.broker().exchanges.delete(name, deletion).await;
             deleted.map_err(|error| self.exchange_exception(error))

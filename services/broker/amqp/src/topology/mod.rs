@@ -2,6 +2,7 @@
 
 mod bindings;
 mod exchanges;
+mod names;
 mod queues;
 
 pub(crate) use bindings::BindingRequest;

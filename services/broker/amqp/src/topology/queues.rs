@@ -50,26 +50,30 @@ impl Client {
     }
 
     async fn inspect_queue(&self, queue: &str) -> Result<QueueStatus, Exception> {
-        let name = self.virtual_host.qualify(queue)?;
+        let name = self.queue_name(queue)?;
         reject_internal(name.as_str())?;
         if !self.owns(&name) {
             self.may_inspect(&name)?;
         }
         with_retries(|| async {
             let sessions = &self.broker().sessions;
-            let inspected = if self.caller.is_observer() {
+            let inspected = if self.caller().is_observer() {
                 sessions.observe_queue(self.session, &name).await
             } else {
                 sessions.inspect_queue(self.session, &name).await
             };
-            inspected.map_err(|error| self.declare_exception(error))
+            let status = inspected.map_err(|error| self.declare_exception(error))?;
+            if !self.sees_all_hosts() {
+                self.check_queue_host(&status.queue)?;
+            }
+            Ok(status)
         })
         .await
     }
 
     /// Creates a queue, or checks that the existing one is equivalent.
     async fn create_queue(&self, declare: &QueueDeclare) -> Result<QueueStatus, Exception> {
-        let name = match declare.queue.as_str() {
+        let name = match self.local_queue_name(&declare.queue).as_str() {
             "" => None,
             queue => Some(self.virtual_host.qualify(queue)?),
         };
@@ -107,7 +111,7 @@ impl Client {
             name: name.cloned(),
             namespace: namespace.to_owned(),
             owner_prefix: prefix_for_generated(
-                &self.caller,
+                &self.caller(),
                 &self.broker().node.directory(),
                 namespace,
             ),
@@ -128,13 +132,13 @@ impl Client {
     fn creation_right(&self, name: Option<&Name>) -> Result<MayCreate, Exception> {
         let scope = name.map_or(self.virtual_host.namespace(), Name::as_str);
         reject_internal(scope)?;
-        if self.caller.may(Role::Admin, scope).is_ok() {
+        if self.caller().may(Role::Admin, scope).is_ok() {
             return Ok(MayCreate::Any);
         }
         match name {
             Some(name) if self.owns(name) => (),
             Some(name) => self.may_declare(name)?,
-            None if self.caller.has(Role::Write) || self.caller.has(Role::Consume) => (),
+            None if self.caller().has(Role::Write) || self.caller().has(Role::Consume) => (),
             None => self.may(Role::Consume, scope)?,
         }
         Ok(MayCreate::Temporary)
@@ -157,6 +161,7 @@ impl Client {
         let result = with_retries(|| async {
             let name = self.virtual_host.qualify(queue)?;
             self.may_use_queue(Role::Admin, &name)?;
+            self.check_queue_name(&name).await?;
             let purged = self.broker().sessions.purge_queue(self.session, &name).await;
             purged.map(count_field).map_err(|error| self.declare_exception(error))
         });
@@ -167,8 +172,9 @@ impl Client {
 
     pub(crate) async fn delete_queue(&self, delete: &QueueDelete) -> Result<u32, Exception> {
         let result = with_retries(|| async {
-            let name = self.virtual_host.qualify(&delete.queue)?;
+            let name = self.queue_name(&delete.queue)?;
             self.may_delete_queue(&name)?;
+            self.check_queue_name(&name).await?;
             let conditions =
                 DeleteConditions { if_unused: delete.if_unused, if_empty: delete.if_empty };
             let deleted =

@@ -7,6 +7,7 @@ use messaging::catalog::{CatalogRejection, MAX_REPLICAS};
 use messaging::ids::{InvalidExtendedName, Name};
 use messaging::queue::{Declaration, Inequivalence, InvalidArgument};
 use messaging::routing::Arguments;
+use messaging::routing::virtual_host::NameCollision;
 
 use super::{DeleteConditions, SessionId, Sessions};
 use crate::catalog::{QueueDefinition, await_dead_letters, delete_queues};
@@ -73,6 +74,8 @@ pub enum DeclareError {
     Argument(#[from] ArgumentError),
     #[error("queue '{0}' exists with other settings: {1}")]
     Inequivalent(Name, Inequivalence),
+    #[error(transparent)]
+    Collision(#[from] NameCollision),
     #[error("queue '{0}' in use")]
     InUse(Name),
     #[error("queue '{0}' not empty")]
@@ -123,7 +126,10 @@ impl Sessions {
             let owner = request.exclusive.then_some(session);
             for _ in 0..MAX_ATTEMPTS {
                 let status = match self.find_queue(session, &name).await? {
-                    Some(queue) => self.redeclare(queue, &declaration, owner).await?,
+                    Some(queue) => {
+                        let checked = check(&queue, &declaration, owner, &request.namespace);
+                        self.redeclare(queue, checked).await?
+                    }
                     None => self.create(&name, &declaration, owner, &request).await?,
                 };
                 let Some(status) = status else { continue };
@@ -231,14 +237,12 @@ impl Sessions {
         self.ask_leader(queue.ok_or_else(not_found)?, request).await?.ok_or_else(not_found)
     }
 
-    /// Returns `None` if the queue is gone.
+    /// Completes a declaration that was `checked` against `queue`. Returns `None` if the queue is gone.
     async fn redeclare(
         &self,
         queue: Arc<QueueHandle>,
-        declaration: &Declaration,
-        owner: Option<SessionId>,
+        checked: Result<(), DeclareError>,
     ) -> Result<Option<QueueStatus>, DeclareError> {
-        let checked = check(&queue, declaration, owner);
         // The settings of a queue whose lifetime has ended do not matter.
         let request =
             if checked.is_ok() { LifetimeRequest::Declare } else { LifetimeRequest::Inspect };
@@ -257,7 +261,9 @@ impl Sessions {
         owner: Option<SessionId>,
         request: &DeclareRequest,
     ) -> Result<Option<QueueStatus>, DeclareError> {
-        let mut options = declaration.options(&request.namespace);
+        let namespace = &request.namespace;
+        let stored = declaration.clone().with_defaults().claimed(name, namespace);
+        let mut options = stored.options(namespace);
         options.owner = owner;
         let is_allowed = match request.may_create {
             MayCreate::Any => true,
@@ -275,7 +281,7 @@ impl Sessions {
         let mut copies = self.catalog.replica_request(None);
         copies.default =
             declaration.replicas().map_or(copies.default, |asked| asked.min(MAX_REPLICAS));
-        let config = declaration.config();
+        let config = stored.config();
         let definition =
             QueueDefinition { name: name.clone(), config, options: Some(options), copies };
         match self.catalog.commit_queue(&catalog, &definition).await {
@@ -283,7 +289,7 @@ impl Sessions {
             committed => committed?,
         };
         let queue = self.node.directory().queues.get(name).cloned();
-        let created = queue.filter(|queue| check(queue, declaration, owner).is_ok());
+        let created = queue.filter(|queue| check(queue, declaration, owner, namespace).is_ok());
         Ok(created.map(|queue| QueueStatus { queue, ready: 0, consumers: 0 }))
     }
 
@@ -317,7 +323,9 @@ fn check(
     queue: &QueueHandle,
     declaration: &Declaration,
     owner: Option<SessionId>,
+    namespace: &str,
 ) -> Result<(), DeclareError> {
+    queue.options.check_virtual_host(&queue.name, namespace)?;
     if queue.options.owner != owner {
         return Err(DeclareError::Locked(queue.name.clone()));
     }

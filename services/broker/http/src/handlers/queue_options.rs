@@ -2,7 +2,6 @@
 
 use broker_core::encoding::arguments;
 use chassis::problem::Problem;
-use messaging::dispatch::MAX_HOLD_MS;
 use messaging::ids::Name;
 use messaging::queue::{
     DeadLetterExchange, Declaration, LengthLimit, LengthOverflow, QueueOptions,
@@ -30,7 +29,7 @@ pub(super) struct OptionsSpec {
     /// false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     single_active_consumer: bool,
-    /// Time that an AMQP consumer has to settle a message, in seconds, up to 7 days. Default:
+    /// Time that an AMQP consumer has to settle a message, in seconds, up to 10 years. Default:
     /// `amqp.consumer_timeout_seconds`.
     #[serde(skip_serializing_if = "Option::is_none")]
     consumer_timeout_seconds: Option<f64>,
@@ -108,7 +107,8 @@ pub(super) struct DeclarationView {
     durable: bool,
     /// The `auto_delete` flag.
     auto_delete: bool,
-    /// The arguments that have a meaning for the broker.
+    /// The arguments that have a meaning for the broker. It adds those that start with `x-quartet-`,
+    /// which clients need not repeat.
     #[schema(value_type = Object)]
     arguments: Map<String, Value>,
 }
@@ -161,11 +161,8 @@ impl OptionsSpec {
         options.expires_after_ms =
             milliseconds("options.expires_after_seconds", expiry, 0.001..=MAX_SECONDS)?;
         options.single_active_consumer = self.single_active_consumer;
-        options.consumer_timeout_ms = milliseconds(
-            "options.consumer_timeout_seconds",
-            timeout,
-            0.001..=seconds(MAX_HOLD_MS),
-        )?;
+        options.consumer_timeout_ms =
+            milliseconds("options.consumer_timeout_seconds", timeout, 0.001..=MAX_SECONDS)?;
         options.length_limit = self.length_limit.map(LengthLimitSpec::validate).transpose()?;
         options.dead_letter_exchange =
             self.dead_letter_exchange.map(DeadLetterExchangeSpec::validate).transpose()?;
@@ -218,12 +215,14 @@ impl Default for DeclareSpec {
 }
 
 impl DeclareSpec {
-    /// The declaration that clients must repeat. It also stores the dead-letter strategy, which is never
-    /// compared.
+    /// The declaration that clients must repeat. It also stores the dead-letter strategy and the queue
+    /// type, which are never compared.
     pub(super) fn declared(&self) -> Result<Declaration, Problem> {
         let mut arguments = self.arguments.clone();
-        if let Some((name, strategy)) = self.overrides.get_key_value("x-dead-letter-strategy") {
-            arguments.insert(name.clone(), strategy.clone());
+        for name in ["x-dead-letter-strategy", "x-queue-type"] {
+            if let Some(value) = self.overrides.get(name) {
+                arguments.insert(name.to_owned(), value.clone());
+            }
         }
         self.with_arguments(&arguments)
     }

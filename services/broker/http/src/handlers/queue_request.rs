@@ -1,6 +1,7 @@
 //! Converts the body of a `PUT`, a `PATCH` or a plan of a queue to its definition.
 
 use api::broker::QueueSpec;
+use api::problem::Code;
 use broker_core::Broker;
 use broker_core::catalog::QueueDefinition;
 use broker_core::directory::INTERNAL_QUEUES;
@@ -11,7 +12,7 @@ use chassis::problem::Problem;
 use messaging::catalog::{Catalog, MAX_REPLICAS, QueueEntry};
 use messaging::config::QueueConfig;
 use messaging::ids::Name;
-use messaging::queue::QueueOptions;
+use messaging::queue::{Declaration, QueueOptions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
@@ -116,9 +117,17 @@ impl QueueRequest {
         let mut options = QueueOptions::clone(&stored);
         let has_settings = options_spec.is_some()
             || QueueSpec { replicas: None, ..spec.clone() } != QueueSpec::default();
+        let complete = |declaration: Declaration| match &stored.declaration {
+            Some(current) => declaration
+                .replacing(current, name)
+                .map_err(|error| Problem::new(Code::Conflict, error)),
+            // An export has all settings, and records the defaults if its queue had them.
+            None if has_settings => Ok(declaration),
+            None => Ok(declaration.with_defaults()),
+        };
         let config = match &declare {
             Some(declare) if !has_settings => {
-                let effective = declare.effective()?;
+                let effective = complete(declare.effective()?)?;
                 options = effective.options(&declare.namespace);
                 options.owner = stored.owner;
                 copies.default = effective.replicas().unwrap_or(copies.default).min(MAX_REPLICAS);
@@ -133,7 +142,7 @@ impl QueueRequest {
             options_spec.write_to(&mut options)?;
         }
         if let Some(declare) = declare {
-            options.declaration = Some(declare.declared()?);
+            options.declaration = Some(complete(declare.declared()?)?);
         }
         may_send_to(caller, config.dead_letter.as_ref())?;
         may_dead_letter(caller, &options)?;

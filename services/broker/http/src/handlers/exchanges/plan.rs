@@ -28,7 +28,9 @@ pub(in crate::handlers) fn put_exchange(
     };
     let before = stored(catalog);
     let settings: ExchangeSettings = decode_json(resource.settings.get().as_bytes())?;
-    try_command(broker, catalog, &settings.into_command(caller, name.clone())?)?;
+    let mut command = settings.into_command(caller, name.clone())?;
+    super::keep_virtual_host(&mut command, catalog.routing())?;
+    try_command(broker, catalog, &command)?;
     Ok(PlanResult::accepted(before.as_ref(), &stored(catalog).unwrap_or_default()))
 }
 
