@@ -31,6 +31,8 @@ pub(crate) struct Setup {
     pub(crate) settings: Value,
     /// Replaces the default memory budget.
     pub(crate) max_buffered_bytes: Option<u64>,
+    /// Replaces the default `broker.max_message_bytes`.
+    pub(crate) max_message_bytes: Option<u64>,
     /// Replaces the system's clock.
     pub(crate) clock: Option<Clock>,
 }
@@ -45,6 +47,9 @@ impl Broker {
         config.base.node = "broker-1".to_owned();
         config.base.listen = free_address();
         config.base.peer_listen = free_address();
+        if let Some(bytes) = setup.max_message_bytes {
+            config.broker.max_message_bytes = bytes;
+        }
         let address = free_address();
         let directory = tempfile::tempdir().unwrap();
         config.base.data_dir = directory.path().join("data");

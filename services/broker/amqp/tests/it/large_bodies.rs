@@ -30,10 +30,8 @@ fn assert_body(message: &Message, expected: &[u8]) {
 
 #[tokio::test]
 async fn limit_follows_changed_setting_and_small_budget() {
-    let with_limit = |bytes: usize| Setup {
-        settings: json!({ "broker": { "max_message_bytes": bytes } }),
-        ..Setup::default()
-    };
+    let with_limit =
+        |bytes: usize| Setup { max_message_bytes: Some(bytes as u64), ..Setup::default() };
     let small_budget = Setup { max_buffered_bytes: Some(16 << 20), ..Setup::default() };
     for (limit, bytes) in [(None, MAX_BYTES), (Some(1_000), 1_000), (Some(2 * MIB), 2 * MIB)] {
         check_limit(limit.map(with_limit).unwrap_or_default(), bytes).await;
