@@ -1,5 +1,6 @@
 """Restores a topic, a queue and key prefixes into single nodes."""
 
+import gzip
 import json
 import os
 import shlex
@@ -113,6 +114,12 @@ class BrokerTest(PartialScenario):
         self.restore_into("--topic=scans", "--as=copy")
         for messages in (self.post("/v1/queues/copy/receive", {})["messages"], self.messages("copy")):
             self.assertEqual([message["data"] == body for message in messages], [True])
+
+    def test_compressed_import_reaches_handler(self) -> None:
+        self.start_archived("broker")
+        self.cluster.insist("PUT", "/v1/queues/jobs", {})
+        with self.assertRaisesRegex(RuntimeError, "the body is not a request of"):
+            self.send("POST", "/v1/queues/jobs/import", gzip.compress(b"text"), {"content-encoding": "gzip"})
 
     def test_restored_queue_and_topic_keep_their_routing(self) -> None:
         self.start_archived("broker")

@@ -151,7 +151,9 @@ impl ResponseContext {
             } else {
                 let path = request.uri().path();
                 self.error_format = middleware.error_formats.for_request(path, request.headers());
+                // The middleware decodes a compressed body only within its own limit.
                 let route = request_info::route(request.extensions());
+                let route = route.filter(|_| !headers.has_coding);
                 profile.limit_override = middleware.limit_overrides.for_request(path, route);
             }
             if headers.has_prefix {
