@@ -13,7 +13,12 @@ ONLY_RABBITMQ = {
         r"\w+ x-message-deduplication = (?!False).*",
         r"any x-queue-type = 'stream'",
     ],
-    "queue_equivalence": [r"\w+ x-message-deduplication (changed|absent added)"],
+    "queue_equivalence": [
+        r"\w+ x-message-deduplication (changed|absent added)",
+        # RabbitMQ rejects these arguments for a new queue, but ignores them for an existing one.
+        r"(classic x-delivery-limit|quorum x-max-priority) absent added",
+        r"\w+ x-(max-age|stream-max-segment-size-bytes|initial-cluster-size) absent added",
+    ],
     "exchange_ranges": [
         r"exchange alternate-exchange = 256 letters",
         r"exchange type = 'x-local-random'",
@@ -54,18 +59,21 @@ ONLY_BROKER = {
     ],
 }
 
+# The steps that both reject, with different errors.
+OTHER_ERROR = {"exchange_ranges": [r"exchange type = 'x-(modulus|consistent)-hash'"]}
+
 
 def unexpected(scenario: str, expected: list[Step], actual: list[Step]) -> list[str]:
     """Describes each difference that is not listed, and each listed one that has not occurred."""
     problems = []
-    unused = {*ONLY_RABBITMQ[scenario], *ONLY_BROKER[scenario]}
+    unused = {*ONLY_RABBITMQ[scenario], *ONLY_BROKER[scenario], *OTHER_ERROR.get(scenario, [])}
     results = dict(actual)
     for operation, wanted in expected:
         # A step is missing only after an earlier one has differed.
         got = results.get(operation, wanted)
         if got == wanted:
             continue
-        patterns = []
+        patterns = OTHER_ERROR.get(scenario, [])
         if isinstance(got, Failure) != isinstance(wanted, Failure):
             patterns = (ONLY_RABBITMQ if isinstance(got, Failure) else ONLY_BROKER)[scenario]
         step = operation.partition(": ")[2]
