@@ -262,7 +262,7 @@ async fn memory_limits_fail_transaction_and_leave_others_working() {
     let closed = open(5).await.err().unwrap();
     assert!(closed.code == 406 && closed.text.contains("limit of 4194304 bytes"), "{closed:?}");
 
-    let mut clients = vec![open(4).await.unwrap(), open(2).await.unwrap()];
+    let mut clients = [open(4).await.unwrap(), open(2).await.unwrap()];
     let closed = open(1).await.err().unwrap();
     assert!(closed.code == 506 && closed.text.contains("no memory left"), "{closed:?}");
     let mut small = open(0).await.unwrap();

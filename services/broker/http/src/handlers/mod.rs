@@ -84,7 +84,10 @@ const TAGS: [(&str, &str); 9] = [
     ("exchanges", "Routing of published messages to queues and topics, by key or attributes."),
     ("live", "Publish-subscribe and request-reply without storage, shared with NATS clients."),
     ("storage-limits", "Limits of the total size of the messages under a name prefix."),
-    ("rabbitmq", "The queue routes of RabbitMQ's management API. A Basic password can be the token."),
+    (
+        "rabbitmq",
+        "The queue routes of RabbitMQ's management API. A Basic password can be the token.",
+    ),
 ];
 
 /// The resources whose writes take preconditions and `dry_run`.
