@@ -134,12 +134,16 @@ class Brokers(Servers):
     def describe_nodes(self) -> list[dict[str, Any]]:
         return [{"count": self.size} | self.node]
 
+    def describe_tokens(self) -> dict[str, Any]:
+        """Returns further tokens of a secure cluster, by name."""
+        return {}
+
     def start(self) -> None:
         broker = {"service": "broker", "program": launcher.find_program("broker"), "listeners": [self.listener]}
         description: dict[str, Any] = {"nodes": [broker | node for node in self.describe_nodes()]}
         if self.secure:
             limited = {"roles": ["write", self.consumer_role], "prefixes": ["app."]}
-            description["tokens"] = {"admin": {"roles": ["admin"]}, "limited": limited}
+            description["tokens"] = {"admin": {"roles": ["admin"]}, "limited": limited} | self.describe_tokens()
             description["tls"] = {"certificate_file": "node.pem", "key_file": "node.key", "ca_file": "ca.pem"}
         arguments = ["up", "--file=-", "--detach", f"--owner={os.getpid()}"]
         started = launcher.run_launcher(arguments, self.directory, json.dumps(description))

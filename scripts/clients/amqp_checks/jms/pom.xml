@@ -1,0 +1,36 @@
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <parent>
+    <groupId>org.springframework.boot</groupId>
+    <artifactId>spring-boot-dependencies</artifactId>
+    <version>4.2.1</version>
+    <relativePath/>
+  </parent>
+  <groupId>quartet</groupId>
+  <artifactId>jms-checks</artifactId>
+  <version>1</version>
+  <dependencies>
+    <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-jms</artifactId></dependency>
+  </dependencies>
+  <!-- The two providers of the application, and the ActiveMQ server. -->
+  <profiles>
+    <profile>
+      <id>activemq</id>
+      <dependencies>
+        <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-activemq</artifactId></dependency>
+      </dependencies>
+    </profile>
+    <profile>
+      <id>rabbitmq</id>
+      <dependencies>
+        <dependency><groupId>com.rabbitmq.jms</groupId><artifactId>rabbitmq-jms</artifactId><version>3.7.0</version></dependency>
+      </dependencies>
+    </profile>
+    <profile>
+      <id>server</id>
+      <dependencies>
+        <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-kahadb-store</artifactId></dependency>
+      </dependencies>
+    </profile>
+  </profiles>
+</project>
