@@ -38,9 +38,10 @@ use crate::route::Router;
 use crate::route::scatter::is_wide;
 use configure::{ConfigurePartition, ConfigureQueue};
 use pending_moves::AwaitMoves;
+use queue_type::check_queue_type;
 use sequencer::SettingsVersion;
 
-pub use queue_type::{FIFO_SUFFIX, check_queue_type};
+pub use queue_type::FIFO_SUFFIX;
 pub use queues::QueueDefinition;
 pub use topics::try_definition;
 

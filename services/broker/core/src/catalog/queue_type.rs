@@ -16,7 +16,7 @@ pub const FIFO_SUFFIX: &str = ".fifo";
 const MIN_DEDUP_WINDOW_MS: u64 = 300_000;
 
 /// Checks that `new` keeps the guarantees that SQS clients have under `old`.
-pub fn check_queue_type(
+pub(super) fn check_queue_type(
     name: &Name,
     old: &QueueConfig,
     new: &QueueConfig,

@@ -12,7 +12,6 @@ use messaging::ids::Name;
 use messaging::queue::Outgoing;
 use mutex::Mutex;
 use tokio::sync::oneshot;
-use tokio::sync::oneshot::error::TryRecvError;
 
 use super::Route;
 use super::direct::{OnOutcome, Position};
@@ -78,17 +77,6 @@ impl Outcome {
 /// The future [`Outcome`] of a publish. Dropping it does not cancel the publish.
 #[derive(Debug)]
 pub struct Confirmation(oneshot::Receiver<Outcome>);
-
-impl Confirmation {
-    /// Takes the outcome if it is known. The confirmation must not be used again after that.
-    pub fn try_outcome(&mut self) -> Option<Outcome> {
-        match self.0.try_recv() {
-            Ok(outcome) => Some(outcome),
-            Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Closed) => Some(Outcome::Unknown),
-        }
-    }
-}
 
 impl Future for Confirmation {
     type Output = Outcome;
@@ -240,6 +228,7 @@ impl Drop for Tally {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use telemetry::trace::Span;
 
     use super::super::window::BrokerWindow;
@@ -253,9 +242,9 @@ mod tests {
         for outcome in recorded {
             tally.record(outcome);
         }
-        assert!(confirmation.try_outcome().is_none());
+        assert!((&mut confirmation).now_or_never().is_none());
         drop(tally);
-        confirmation.try_outcome().unwrap()
+        confirmation.now_or_never().unwrap()
     }
 
     #[test]

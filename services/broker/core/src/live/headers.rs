@@ -45,12 +45,6 @@ pub fn get<'a>(block: &'a [u8], name: &str) -> Option<&'a str> {
     })
 }
 
-/// Returns the status in the first line, such as 503.
-pub fn status(block: &[u8]) -> Option<u16> {
-    let rest = block.strip_prefix(VERSION)?.strip_prefix(b" ")?;
-    str::from_utf8(rest.get(..3)?).ok()?.parse().ok()
-}
-
 /// Returns the context in a valid `traceparent` header.
 pub fn trace_context(block: &[u8]) -> Option<TraceContext> {
     TraceContext::parse(get(block, TRACEPARENT)?.as_bytes()).ok()
@@ -117,7 +111,6 @@ mod tests {
         let block = builder.finish();
         assert_eq!(block, "NATS/1.0 404 Gone\r\nA: 1\r\nA: zwei: ü\r\n\r\n".as_bytes());
         assert_eq!(parse(&block).collect::<Vec<_>>(), [("A", "1"), ("A", "zwei: ü")]);
-        assert_eq!(status(&block), Some(404));
     }
 
     #[test]
@@ -136,6 +129,5 @@ mod tests {
         assert_eq!(parse(block).collect::<Vec<_>>(), [("Keys", "0"), ("KEY", "1"), ("key", "2")]);
         assert_eq!(get(block, "key"), Some("1"));
         assert_eq!(get(block, "Bad"), None);
-        assert_eq!(status(block), None);
     }
 }

@@ -45,7 +45,6 @@ pub use self::message::{Message, OwnedMessage};
 pub(crate) use self::peer::Peer;
 pub use self::publisher::Publisher;
 pub use self::queue_sink::QueueSubscription;
-pub use self::request::new_inbox;
 pub use self::sink::{Delivery, HIGH_WATER_BYTES, Sink};
 pub(crate) use self::sink::{Interest, Link};
 pub use self::subscription::Subscription;

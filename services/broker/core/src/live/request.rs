@@ -10,7 +10,7 @@ use messaging::live::INBOX_PREFIX;
 use super::{Client, Hub, Message, OwnedMessage, PublishError, RequestError, spans};
 
 /// Returns the subject of a new private inbox, whose ID has 128 random bits.
-pub fn new_inbox() -> String {
+pub(super) fn new_inbox() -> String {
     format!("{INBOX_PREFIX}{:032x}", rand::random::<u128>())
 }
 

@@ -15,6 +15,7 @@ use telemetry::metrics::Registry;
 use tokio::time::Instant;
 
 use super::backpressure::{MAX_ALLOWANCE, MAX_EXPIRED_PAUSES, MAX_PAUSE, MIN_PUBLISHER_RATE};
+use super::request::new_inbox;
 use super::*;
 use crate::config::Settings;
 
