@@ -50,22 +50,13 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::sync::Arc;
 
-    use bytes::Bytes;
-    use replication::Epoch;
-    use replication::command::{Change, Command};
+    use replication::command::Change;
 
+    use super::super::tests::apply;
     use super::*;
+    use crate::store::engine::Engine as _;
     use crate::store::engine::key_counts::DatabaseCounts;
-    use crate::store::engine::{DecodedEntry, Engine as _};
-
-    fn apply(store: &Store, changes: Vec<Change>) {
-        let entry = store.applied().head.extend(Epoch(1), Bytes::new());
-        let mutations = Command::Write { changes }.mutations(entry.position);
-        let entry = DecodedEntry { head: entry.head(), mutations, check: None };
-        store.apply(&[Arc::new(entry)]).unwrap();
-    }
 
     fn put(space: Space, name: &[u8], expires_at_ms: Option<u64>) -> Change {
         let value = vec![0; 1000].into();
@@ -80,21 +71,21 @@ mod tests {
     fn counts_after_reopening_include_writes_before_and_during_scan() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), "g").unwrap();
-        apply(&store, vec![put(Space::User, b"a", Some(5)), put(Space::User, b"b", None)]);
-        apply(&store, vec![put(Space::Request, b"a", Some(5))]);
+        apply(&store, [put(Space::User, b"a", Some(5)), put(Space::User, b"b", None)]);
+        apply(&store, [put(Space::Request, b"a", Some(5))]);
         let (_, counts) = store.key_counts().unwrap();
         assert_eq!(counts.databases[0], DatabaseCounts { keys: 2, expiring: 1, expiry_sum_ms: 5 });
 
         store.persist().unwrap();
         assert!(store.reopen().unwrap());
         store.resume();
-        apply(&store, vec![delete(b"a"), put(Space::User, b"\xffdb15/a", None)]);
+        apply(&store, [delete(b"a"), put(Space::User, b"\xffdb15/a", None)]);
         store.count_keys(&|| true).unwrap();
         assert_eq!(store.key_counts(), None);
         let has_written = Cell::new(false);
         let write_once = || {
             if !has_written.replace(true) {
-                apply(&store, vec![put(Space::User, b"b", Some(7))]);
+                apply(&store, [put(Space::User, b"b", Some(7))]);
             }
             false
         };
@@ -103,7 +94,7 @@ mod tests {
         assert_eq!(counts.databases[0], DatabaseCounts { keys: 1, expiring: 1, expiry_sum_ms: 7 });
         assert_eq!(counts.databases[15].keys, 1);
 
-        apply(&store, vec![delete(b"b"), delete(b"\xffdb15/a")]);
+        apply(&store, [delete(b"b"), delete(b"\xffdb15/a")]);
         assert_eq!(store.key_counts().unwrap().1, KeyCounts::default());
     }
 }

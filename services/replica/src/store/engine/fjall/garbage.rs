@@ -233,24 +233,16 @@ impl OpenDatabase {
 #[cfg(test)]
 mod tests {
     use std::ops::Range;
-    use std::sync::Arc;
 
     use bytes::Bytes;
-    use replication::Epoch;
-    use replication::command::{Change, Command, Space};
+    use replication::command::{Change, Space};
 
+    use super::super::tests::apply;
     use super::*;
-    use crate::store::engine::{DecodedEntry, Engine as _};
+    use crate::store::engine::Engine as _;
     use crate::store::verify::matches_digest;
 
     const LARGE_BYTES: usize = 100_000;
-
-    fn apply(store: &Store, changes: Vec<Change>) {
-        let entry = store.applied().head.extend(Epoch(1), Bytes::new());
-        let mutations = Command::Write { changes }.mutations(entry.position);
-        let decoded = DecodedEntry { head: entry.head(), mutations, check: None };
-        store.apply(&[Arc::new(decoded)]).unwrap();
-    }
 
     fn key(number: u32) -> Bytes {
         Space::User.key(&number.to_be_bytes())
@@ -265,11 +257,11 @@ mod tests {
             content_type: None,
             expires_at_ms: None,
         };
-        apply(store, numbers.map(put).collect());
+        apply(store, numbers.map(put));
     }
 
     fn delete(store: &Store, numbers: Range<u32>) {
-        apply(store, numbers.map(|number| Change::Delete { key: key(number) }).collect());
+        apply(store, numbers.map(|number| Change::Delete { key: key(number) }));
     }
 
     #[tokio::test]

@@ -529,7 +529,8 @@ mod tests {
         Change::Delete { key: key(number) }
     }
 
-    fn apply(store: &Store, changes: impl IntoIterator<Item = Change>) {
+    /// Applies the changes as one entry.
+    pub(super) fn apply(store: &Store, changes: impl IntoIterator<Item = Change>) {
         let entry = store.applied().head.extend(Epoch(1), Bytes::new());
         let changes = changes.into_iter().collect();
         let mutations = Command::Write { changes }.mutations(entry.position);

@@ -170,12 +170,12 @@ impl Drop for RangeScan<'_> {
 mod tests {
     use std::ops::Bound;
 
-    use replication::Epoch;
-    use replication::command::{Change, Command, Space};
+    use replication::command::{Change, Space};
 
     use super::super::Store;
+    use super::super::tests::apply;
     use super::*;
-    use crate::store::engine::{DecodedEntry, Engine as _, Snapshot};
+    use crate::store::engine::{Engine as _, Snapshot};
 
     const KEYS: u32 = 5000;
 
@@ -190,14 +190,6 @@ mod tests {
 
     fn delete(number: u32) -> Change {
         Change::Delete { key: key(number) }
-    }
-
-    fn apply(store: &Store, changes: impl IntoIterator<Item = Change>) {
-        let entry = store.applied().head.extend(Epoch(1), Bytes::new());
-        let changes = changes.into_iter().collect();
-        let mutations = Command::Write { changes }.mutations(entry.position);
-        let entry = DecodedEntry { head: entry.head(), mutations, check: None };
-        store.apply(&[Arc::new(entry)]).unwrap();
     }
 
     /// Leaves every fifth key. Half of the tombstones are dirty, and half are in a checkpoint.

@@ -229,23 +229,14 @@ fn poll(is_met: impl Fn() -> bool) -> bool {
 mod tests {
     use std::ops::Range;
 
-    use bytes::Bytes;
-    use replication::Epoch;
-    use replication::command::{Change, Command, Space};
+    use replication::command::{Change, Space};
 
+    use super::super::tests::apply;
     use super::*;
-    use crate::store::engine::{DecodedEntry, Engine as _};
+    use crate::store::engine::Engine as _;
     use crate::store::verify::matches_digest;
 
     const VALUE_BYTES: u64 = 100_000;
-
-    fn apply(store: &Store, changes: Vec<Change>) {
-        let entry = store.applied().head.extend(Epoch(1), Bytes::new());
-        let mutations = Command::Write { changes }.mutations(entry.position);
-        store
-            .apply(&[Arc::new(DecodedEntry { head: entry.head(), mutations, check: None })])
-            .unwrap();
-    }
 
     fn put(store: &Store, keys: Range<u8>) {
         let mut value = vec![0_u8; VALUE_BYTES as usize];
@@ -256,12 +247,12 @@ mod tests {
             content_type: None,
             expires_at_ms: None,
         };
-        apply(store, keys.map(put).collect());
+        apply(store, keys.map(put));
         store.persist_to_journal().unwrap();
     }
 
     fn delete(store: &Store, keys: Range<u8>) {
-        apply(store, keys.map(|key| Change::Delete { key: Space::User.key(&[key]) }).collect());
+        apply(store, keys.map(|key| Change::Delete { key: Space::User.key(&[key]) }));
     }
 
     fn keys(store: &Store) -> Vec<u8> {
