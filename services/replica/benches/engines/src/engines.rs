@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
 
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable as _};
 use redb::{Durability, ReadableDatabase as _, TableDefinition};
@@ -21,7 +20,7 @@ pub(crate) trait Engine: Sized + Sync {
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
 
-    /// Writes without an fsync, as the replica does.
+    /// Writes without an fsync.
     fn write(&self, batch: &Batch);
 
     /// Syncs all earlier writes.
@@ -31,7 +30,7 @@ pub(crate) trait Engine: Sized + Sync {
     fn scan(&self, from: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>);
 }
 
-/// fjall with the settings of the replica's `store/engine/fjall`.
+/// fjall with one background worker and bounded memtables.
 pub(crate) struct Fjall {
     database: Database,
     keyspace: Keyspace,
@@ -55,7 +54,7 @@ impl Engine for Fjall {
     }
 
     fn write(&self, batch: &Batch) {
-        memtables::make_room(&self.database, &self.keyspace, &AtomicBool::new(false)).unwrap();
+        memtables::make_room(&self.database, &self.keyspace).unwrap();
         let mut writes = self.database.batch();
         for (key, value) in batch {
             match value {

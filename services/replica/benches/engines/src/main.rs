@@ -7,7 +7,6 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 mod engines;
-#[path = "../../../src/store/engine/memtables.rs"]
 mod memtables;
 mod workload;
 
