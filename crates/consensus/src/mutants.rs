@@ -72,16 +72,23 @@ pub enum Mutant {
     LeavingForgets,
     /// A node that discarded its log votes as if it had never had one.
     ForgottenIgnored,
-    /// The leader resends all unacknowledged entries to a follower that is only slow.
-    ///
-    /// This item is internal to Quartet.
-    #[doc(hidden)]
-    RetransmitsOnSilence,
-    /// Each newer snapshot replaces an unfinished installation.
-    ///
-    /// This item is internal to Quartet.
-    #[doc(hidden)]
-    InstallSuperseded,
 }
 
 ::mutants::switch!(Mutant);
+
+/// Further injected bugs, with a switch of their own. The released enum cannot gain a variant.
+#[doc(hidden)]
+#[cfg_attr(not(feature = "mutants"), expect(unreachable_pub, reason = "public with the feature"))]
+pub mod internal {
+    /// An injected bug.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[non_exhaustive]
+    pub enum InternalMutant {
+        /// The leader resends all unacknowledged entries to a follower that is only slow.
+        RetransmitsOnSilence,
+        /// Each newer snapshot replaces an unfinished installation.
+        InstallSuperseded,
+    }
+
+    ::mutants::switch!(InternalMutant);
+}

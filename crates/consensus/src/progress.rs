@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::ids::Index;
+use crate::mutants::internal::InternalMutant;
 use crate::mutants::{self, Mutant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -179,7 +180,7 @@ impl Progress {
     /// travels behind the earlier ones, so the follower rejects it only if one of them was lost. That
     /// costs one round trip after a loss, whereas a retransmission would add to the backlog of a slow link.
     pub(crate) fn check_receipt(&mut self) {
-        if mutants::is(Mutant::RetransmitsOnSilence) {
+        if mutants::internal::is(InternalMutant::RetransmitsOnSilence) {
             return self.retransmit();
         }
         self.paused = false;

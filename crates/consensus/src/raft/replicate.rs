@@ -12,7 +12,7 @@ use crate::entry::Entry;
 use crate::ids::{Index, NodeId, Term};
 use crate::log::Slice;
 use crate::message::{Append, Message, SnapshotOffer};
-use crate::mutants::{self, Mutant};
+use crate::mutants::internal::{self as mutants, InternalMutant};
 use crate::progress::{Mode, Progress};
 use crate::send_budget::GroupBudget;
 
@@ -119,7 +119,8 @@ impl Raft {
         let Some(progress) = leader.peer(to) else { return false };
         progress.await_snapshot(snapshot.index, self.log.base());
         let term = self.hard_state.term;
-        let message = match progress.is_installing && !mutants::is(Mutant::InstallSuperseded) {
+        let supersedes = mutants::is(InternalMutant::InstallSuperseded);
+        let message = match progress.is_installing && !supersedes {
             // Every log matches at index 0, so the reply reports the state of the installation.
             true => Message::Append(Append {
                 term,

@@ -11,6 +11,7 @@ use super::Raft;
 use crate::effect::{Effect, Ticket};
 use crate::ids::{Index, NodeId};
 use crate::message::{SnapshotMeta, SnapshotOffer};
+use crate::mutants::internal::InternalMutant;
 use crate::mutants::{self, Mutant};
 
 impl Raft {
@@ -79,7 +80,7 @@ impl Raft {
         let snapshot = offer.snapshot;
         let is_busy = self.is_installing()
             && !self.wants_newer_snapshot()
-            && !mutants::is(Mutant::InstallSuperseded);
+            && !mutants::internal::is(InternalMutant::InstallSuperseded);
         if self.covers(&snapshot) || is_busy {
             self.acknowledge(from, self.commit(), true);
         } else {

@@ -3,6 +3,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use consensus::mutants::internal::{self, InternalMutant};
 use consensus::mutants::{Mutant, plant};
 use sim::mutants::{fails, seed, violation};
 use sim::planted_bugs;
@@ -82,6 +83,9 @@ planted_bugs! { Mutant with plant;
         by fails(regressions::rejoined_node_rejects_candidate_behind_its_discarded_log);
     m35_removed_keep_quiet: RemovedKeepQuiet
         by fails(regressions::removed_leader_with_best_log_campaigns_again);
+}
+
+planted_bugs! { InternalMutant with internal::plant;
     m38_retransmits_on_silence: RetransmitsOnSilence
         by fails(slow_follower::delayed_entries_are_not_sent_again);
     m39_install_superseded: InstallSuperseded
