@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Change, Command, Mutation};
+use crate::mutants::internal::{self as mutants, InternalMutant};
 use crate::{Index, Primary};
 
 /// The key of the record, in [`Space::Slots`](crate::command::Space::Slots).
@@ -210,9 +211,10 @@ impl MemberLog {
     /// elected. The majorities of two successors of one list need not overlap.
     #[must_use]
     pub fn may_change(&self, primary: &Primary) -> bool {
-        self.pending.is_none()
-            && primary.fenced_by().is_none()
-            && primary.epochs().at(primary.commit()) == Some(primary.epoch())
+        let is_list_committed = self.pending.is_none() || mutants::is(InternalMutant::SecondChange);
+        let is_epoch_committed = primary.epochs().at(primary.commit()) == Some(primary.epoch())
+            || mutants::is(InternalMutant::ChangesTooEarly);
+        is_list_committed && is_epoch_committed && primary.fenced_by().is_none()
     }
 }
 

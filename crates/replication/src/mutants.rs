@@ -70,3 +70,22 @@ pub enum Mutant {
 }
 
 ::mutants::switch!(Mutant);
+
+/// Further injected bugs, with a switch of their own. The released enum cannot gain a variant.
+#[doc(hidden)]
+#[cfg_attr(not(feature = "mutants"), expect(unreachable_pub, reason = "public with the feature"))]
+pub mod internal {
+    /// An injected bug.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[non_exhaustive]
+    pub enum InternalMutant {
+        /// A learner counts toward quorums.
+        LearnersCount,
+        /// The primary logs a member list before the previous one is committed.
+        SecondChange,
+        /// The primary logs a member list before an entry of its own epoch is committed.
+        ChangesTooEarly,
+    }
+
+    ::mutants::switch!(InternalMutant);
+}

@@ -1,6 +1,7 @@
 //! Changes of a primary's replicas, and the learners, which count toward no quorum.
 
 use super::{Primary, Progress};
+use crate::mutants::internal::{self as mutants, InternalMutant};
 use crate::{Index, MemberId};
 
 #[derive(Debug)]
@@ -31,7 +32,12 @@ impl Primary {
             self.replicas.insert(*member, known.remove(member).unwrap_or_default());
         }
         for member in learners {
-            self.learners.insert(*member, Learner::new(known.remove(member).unwrap_or_default()));
+            let progress = known.remove(member).unwrap_or_default();
+            if mutants::is(InternalMutant::LearnersCount) {
+                self.replicas.insert(*member, progress);
+            } else {
+                self.learners.insert(*member, Learner::new(progress));
+            }
         }
         // A smaller quorum may be complete already.
         self.advance_commit();

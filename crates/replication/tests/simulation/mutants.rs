@@ -1,6 +1,7 @@
 //! Mutation tests: every injected bug must be detected. Run `cargo test -p replication --features
 //! mutants --test simulation mutants`, or `scripts/mutants` for a table.
 
+use replication::mutants::internal::{self, InternalMutant};
 use replication::mutants::{Mutant, plant};
 use sim::mutants::{fails, seed};
 use sim::planted_bugs;
@@ -56,4 +57,13 @@ planted_bugs! { Mutant with plant;
     m22_fences_outlive_their_epoch: FencesOutliveTheirEpoch by migrations();
     m23_claims_without_gift: ClaimsWithoutGift by migrations();
     m24_gives_before_the_end: GivesBeforeTheEnd by migrations();
+}
+
+planted_bugs! { InternalMutant with internal::plant;
+    m31_learners_count: LearnersCount
+        by fails(rules::learner_counts_toward_no_write_or_read_until_promoted);
+    m32_second_change: SecondChange
+        by fails(rules::change_waits_for_commit_of_epoch_and_of_previous_change);
+    m33_changes_too_early: ChangesTooEarly
+        by fails(rules::change_waits_for_commit_of_epoch_and_of_previous_change);
 }

@@ -86,7 +86,7 @@ fn connect(primary: &mut Primary, member: MemberId, last: Index) -> u64 {
 }
 
 #[test]
-fn learner_counts_toward_no_write_or_read_until_promoted() {
+pub(crate) fn learner_counts_toward_no_write_or_read_until_promoted() {
     let [voter, learner] = [0, 1].map(MemberId);
     let mut primary = open_primary(1);
     primary.set_members(&[voter], &[learner]);
@@ -121,7 +121,7 @@ fn learner_has_caught_up_only_if_connected_and_within_one_round() {
 }
 
 #[test]
-fn change_waits_for_commit_of_epoch_and_of_previous_change() {
+pub(crate) fn change_waits_for_commit_of_epoch_and_of_previous_change() {
     let mut primary = open_primary(2);
     let mut lists = MemberLog::default();
     assert!(!lists.may_change(&primary));
