@@ -1,4 +1,4 @@
-//! Messages that this broker has recently lost, for one readiness notice per [`LossKind`].
+//! Messages that this broker has recently lost, for one readiness notice per kind of loss.
 //!
 //! The publishers of these messages usually get no error, and a counter cannot show whether the losses
 //! continue. A notice names each source with its latest cause, and ends by itself. `/readyz` needs no

@@ -12,7 +12,7 @@
 //!
 //! A limit also covers the server-named queues of the tokens under its prefix.
 //!
-//! A send to a queue also needs [memory](crate::memory) on every broker that has a replica of it.
+//! A send to a queue also needs memory on every broker that has a replica of it; see `crate::memory`.
 
 mod account;
 mod gauges;
