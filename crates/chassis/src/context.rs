@@ -330,6 +330,10 @@ pub struct Listeners {
     pub(crate) is_public_https: Arc<AtomicBool>,
 }
 
+// Released programs may rely on these auto traits. `hosts` is set once, so no panic can corrupt it.
+impl std::panic::UnwindSafe for Listeners {}
+impl std::panic::RefUnwindSafe for Listeners {}
+
 impl Listeners {
     pub(crate) fn new(endpoints: Vec<Endpoint>, limits: LimitSettings, metrics: &Registry) -> Self {
         Self {
