@@ -20,6 +20,7 @@
 //!
 //! **Invariant:** a message is not delivered before `spec.due`, even if it was blocked.
 
+mod blocked;
 mod condemn;
 mod deliver;
 mod group;
@@ -154,7 +155,7 @@ enum State {
     Delayed { due: Millis },
     /// In flight or reserved. Indexed in `timers`.
     Leased { until: Millis, epoch: Epoch, since: Millis },
-    /// Blocked by an earlier message of its group.
+    /// Blocked by an earlier message of its group. Indexed in `blocked`.
     Blocked,
     /// Waiting for its removal to be replicated. Indexed in `doomed`.
     DeadLettering(Reason),
@@ -200,6 +201,7 @@ pub struct Dispatcher {
     expiries: BTreeSet<(Millis, u64)>,
     is_expiry_suspended: bool,
     groups: group::Groups,
+    blocked: blocked::BlockedIndex,
     followers: BTreeSet<Rank>,
     doomed: BTreeMap<u64, Reason>,
     /// The dead letters that the leader has not started to move.
@@ -340,6 +342,7 @@ impl Dispatcher {
     /// timeout counts as a failure only for a lease of the epoch `own`.
     pub fn advance(&mut self, now: Millis, policy: &Policy, own: Epoch) {
         self.now = self.now.max(now);
+        self.blocked.advance(self.now);
         while let Some(&(at, id)) = self.timers.first()
             && at <= self.now
         {
@@ -378,7 +381,7 @@ impl Dispatcher {
     pub fn next_due(&self) -> Option<Millis> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let expiry = self.expiries.first().map(|(at, _)| *at).filter(|_| !self.is_expiry_suspended);
-        timer.into_iter().chain(expiry).min()
+        timer.into_iter().chain(expiry).chain(self.blocked.next_due()).min()
     }
 
     /// Returns the time at which the first delayed message becomes ready.
@@ -518,6 +521,7 @@ impl Dispatcher {
         }
         let Some(group) = message.spec.group else { return self.unblock(id) };
         let insertion = self.groups.insert(group, id);
+        self.blocked.insert(id, &message.spec, self.now);
         self.review_followers(id, &message);
         if insertion.first {
             self.unblock(id);
@@ -564,7 +568,7 @@ impl Dispatcher {
                 self.unclaimed.insert(id);
                 self.unlogged.insert(id);
             }
-            State::Blocked => (),
+            State::Blocked => self.blocked.insert(id, &message.spec, self.now),
         }
         self.ready.count(&message, 1);
         if message.is_plain() {
@@ -588,6 +592,7 @@ impl Dispatcher {
                 self.unlogged.remove(&id);
             }
             State::Blocked => {
+                self.blocked.remove(id, &message.spec);
                 self.followers.remove(&message.rank(id));
             }
         }

@@ -226,7 +226,7 @@ impl Queue {
             return QueueReply::Refused(error);
         }
         let replies = self.store(location, messages, &dedup);
-        self.assign_new_messages();
+        self.assign_new_messages(now);
         self.enforce_length_limit();
         if let Some(key) = key {
             let until = now.saturating_add(IDEMPOTENCY_WINDOW_MS);

@@ -236,11 +236,11 @@ impl Queue {
         Ok(items)
     }
 
-    /// Assigns newly stored messages to the consumers that have credit. This happens before
+    /// Assigns newly ready messages to the consumers that have credit. After a send, this happens before
     /// [`Self::advance`] can expire the messages whose TTL is 0.
-    pub(super) fn assign_new_messages(&mut self) {
+    pub(super) fn assign_new_messages(&mut self, now: Millis) {
         if self.consumers.link_count() > 0 {
-            self.assign_at(self.state.now);
+            self.assign_at(now);
         }
     }
 

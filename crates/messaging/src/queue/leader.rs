@@ -72,7 +72,11 @@ impl Queue {
         let policy = self.state.config.policy;
         if let Some(epoch) = self.epoch {
             self.dispatcher.advance(now, &policy, epoch);
-            self.enforce_length_limit();
+            if self.must_drop_head() {
+                // The messages that have become due go to the consumers with credit first.
+                self.assign_new_messages(now);
+                self.enforce_length_limit();
+            }
         }
         policy
     }

@@ -184,25 +184,39 @@ impl Queue {
     /// Dead-letters the head of the queue while its ready messages exceed the limit. Does nothing
     /// unless this node leads.
     pub(super) fn enforce_length_limit(&mut self) {
-        let Some(counter) = &self.length else { return };
+        let Some(mut ready) = self.excessive_length() else { return };
         let Some(limit) = self.options().length_limit else { return };
-        if limit.overflow != LengthOverflow::DropHead
-            || self.epoch.is_none()
-            || !counter.all.exceeds(limit)
-        {
-            return;
-        }
-        let mut ready = Length { messages: self.dispatcher.depth().ready, bytes: 0 };
-        if limit.bytes.is_some() {
-            ready.bytes = counter.all.bytes - self.unready_bytes();
-        }
         while ready.exceeds(limit) {
-            let Some(head) = self.dispatcher.upcoming().next() else { return };
+            let Some(head) = self.dispatcher.head() else { return };
             let Some(slot) = self.state.table.get(head) else { return };
             ready.messages -= 1;
             ready.bytes = ready.bytes.saturating_sub(slot.size.body.into());
             self.condemn(head, DeadLetterCause::MaxLength);
         }
+    }
+
+    /// Returns true if [`Self::enforce_length_limit`] would drop a message.
+    pub(super) fn must_drop_head(&self) -> bool {
+        self.excessive_length().is_some()
+    }
+
+    /// Returns the length of the ready messages, if this node leads and must drop some of them.
+    fn excessive_length(&self) -> Option<Length> {
+        let counter = self.length.as_ref()?;
+        let limit = self.options().length_limit?;
+        if limit.overflow != LengthOverflow::DropHead
+            || self.epoch.is_none()
+            || !counter.all.exceeds(limit)
+        {
+            return None;
+        }
+        let blocked_delays = self.dispatcher.blocked_delays().len() as u64;
+        let mut ready =
+            Length { messages: self.dispatcher.depth().ready - blocked_delays, bytes: 0 };
+        if limit.bytes.is_some() {
+            ready.bytes = counter.all.bytes - self.unready_bytes();
+        }
+        ready.exceeds(limit).then_some(ready)
     }
 
     /// Returns the size of the bodies that are in flight, are delayed or await dead-lettering.
@@ -215,7 +229,7 @@ impl Queue {
         } else {
             body_bytes(table, self.dispatcher.doomed_ids())
         };
-        doomed + body_bytes(table, self.dispatcher.timed())
+        doomed + body_bytes(table, self.dispatcher.timed().chain(self.dispatcher.blocked_delays()))
     }
 }
 

@@ -8,7 +8,7 @@ use consensus::{GroupId, Index, NodeId};
 use messaging::catalog::{Catalog, QueueChange, ReplicationFactor};
 use messaging::config::QueueConfig;
 use messaging::consumers::{ConsumerSpec, Credit, LinkId, LinkUpdate};
-use messaging::dispatch::Release;
+use messaging::dispatch::{Release, pipelined_group};
 use messaging::frame::{self, Envelope, Records};
 use messaging::ids::{Epoch, MessageId, Millis, Name, SessionId};
 use messaging::queue::{
@@ -174,6 +174,65 @@ fn consumer_with_credit_is_served_before_head_is_dropped_or_zero_ttl_ends() {
     queue.now += 5;
     assert_eq!(queue.poll(), [1, 2]);
     assert_eq!(queue.doomed(), [(3, DeadLetterCause::MaxLength)]);
+}
+
+#[test]
+fn consumer_with_credit_gets_messages_that_become_due_before_head_is_dropped() {
+    let mut queue = Replicas::limited(Some(1), None, LengthOverflow::DropHead);
+    queue.subscribe(3);
+    for _ in 1..=5 {
+        queue.send_with(1, Outgoing { delay_ms: Some(100), ..Outgoing::default() }).unwrap();
+    }
+    queue.now += 100;
+    assert_eq!(queue.poll(), [1, 2, 3]);
+    assert_eq!(queue.doomed(), [(4, DeadLetterCause::MaxLength)]);
+}
+
+fn in_group(delay_ms: Option<u64>) -> Outgoing {
+    Outgoing { group: Some(pipelined_group(7)), delay_ms, ..Outgoing::default() }
+}
+
+#[test]
+fn drop_head_drops_oldest_messages_although_their_group_is_blocked() {
+    let mut queue = Replicas::limited(Some(2), None, LengthOverflow::DropHead);
+    queue.send_with(1, in_group(None)).unwrap();
+    assert_eq!(queue.receive(1), [1]);
+    for _ in 2..=4 {
+        queue.send_with(1, in_group(None)).unwrap();
+    }
+    assert_eq!(queue.doomed(), [(2, DeadLetterCause::MaxLength)]);
+    queue.send(1).unwrap();
+    assert_eq!(queue.doomed(), [2, 3].map(|id| (id, DeadLetterCause::MaxLength)));
+    queue.drop_doomed();
+    assert_eq!(queue.receive(9), [5]);
+}
+
+#[test]
+fn drop_head_counts_delayed_messages_of_group_only_once_they_are_due() {
+    for (messages, bytes) in [(Some(2), None), (None, Some(2))] {
+        let mut queue = Replicas::limited(messages, bytes, LengthOverflow::DropHead);
+        for _ in 1..=4 {
+            queue.send_with(1, in_group(Some(100))).unwrap();
+        }
+        queue.send(1).unwrap();
+        assert!(queue.doomed().is_empty());
+        queue.fail_over();
+        assert!(queue.doomed().is_empty());
+        queue.now += 100;
+        assert_eq!(queue.doomed(), [1, 2, 3].map(|id| (id, DeadLetterCause::MaxLength)));
+    }
+}
+
+#[test]
+fn holder_of_pipelined_group_is_woken_when_next_message_is_due() {
+    let mut queue = Replicas::new(|_| ());
+    queue.subscribe(2);
+    queue.send_with(1, in_group(None)).unwrap();
+    queue.send_with(1, in_group(Some(100))).unwrap();
+    assert_eq!(queue.poll(), [1]);
+    queue.now += 100;
+    assert_eq!(queue.leader.dispatcher().next_due(), Some(queue.now));
+    assert_eq!(queue.poll(), [2]);
 }
 
 #[test]

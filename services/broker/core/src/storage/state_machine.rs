@@ -206,7 +206,7 @@ impl StateMachine for QueueMachine {
             self.waker.wake();
         }
         let has_dead_letters = self.state.dispatcher().has_unclaimed_dead_letters();
-        // The excess in a message group can be dropped only after an entry has unblocked the group.
+        // An entry can leave an excess that only the next pass drops, for example by lowering the limit.
         let options = self.state.options();
         let may_drop_head = options.length_limit.is_some() && !options.rejects_at_limit();
         if self.state.is_sealed() || has_dead_letters || may_drop_head {
