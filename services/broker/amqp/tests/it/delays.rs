@@ -133,6 +133,23 @@ async fn dead_letter_is_delayed_once() {
 }
 
 #[tokio::test]
+async fn rest_publish_with_two_delays_waits_for_longer_one() {
+    let broker = Broker::start().await;
+    let mut client = broker.connect().await;
+    declare_jobs(&mut client, FieldTable::new()).await;
+    for (body, own_delay_ms) in [("slow", HOUR_MS), ("quick", 1)] {
+        let request = broker
+            .request(HttpMethod::POST, "/v1/exchanges/later/messages")
+            .header("x-attr-x-delay", "50")
+            .header("x-delay-ms", own_delay_ms.to_string());
+        assert_eq!(request.body(body).send().await.unwrap().status(), 201);
+    }
+    client.call(consumer("jobs")).await;
+    assert_eq!(client.delivery().await.body, "quick");
+    assert_eq!(broker.get("/v1/queues/jobs").await["stats"]["delayed"], 1);
+}
+
+#[tokio::test]
 async fn rest_publish_and_forward_use_attribute_as_delay() {
     let broker = Broker::start().await;
     let path = "/v1/exchanges/later";

@@ -55,6 +55,11 @@ impl Delays {
 }
 
 impl Delay {
+    /// Extends the delay to the one that the publisher has set for the message itself.
+    pub(super) fn at_least(self, delay_ms: Option<u64>) -> Self {
+        Self(self.0.max(delay_ms.unwrap_or(0)))
+    }
+
     /// Marks a copy as delayed, and returns its `delay_ms` for the queue.
     pub(crate) fn apply(self, attributes: &mut Vec<(String, String)>) -> u64 {
         amqp::mark_delayed(attributes, self.0);

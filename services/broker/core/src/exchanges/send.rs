@@ -120,6 +120,7 @@ impl RoutedBatch {
         let copy = |position: &usize| {
             let mut job = self.jobs[*position].clone();
             if let Ok(Some(delay)) = self.delays[*position].of(&destination) {
+                let delay = delay.at_least(job.delay_ms);
                 job.delay_ms = Some(delay.apply(&mut job.message.attributes));
             }
             NewJob { priority: queue.priority_level(job.priority), ..job }
