@@ -84,8 +84,9 @@ pub const MAX_KEY_BYTES: usize = 1024;
 /// The size of a string, and of an element of a collection, that every store accepts.
 pub const MAX_VALUE_BYTES: usize = 4 << 20;
 /// Their maximum size in a store whose writes span log entries, if its memory budget allows. It is that
-/// of Redis.
-const MAX_LARGE_VALUE_BYTES: usize = 512 << 20;
+/// of Redis. This item is internal to Quartet.
+#[doc(hidden)]
+pub const MAX_LARGE_VALUE_BYTES: usize = 512 << 20;
 /// Maximum size of a hash, a list, a set or a sorted set that is stored as one value. It limits
 /// collections only while the store does not [support elements](Store::supports_elements).
 pub const MAX_COLLECTION_BYTES: usize = 1 << 20;

@@ -7,17 +7,26 @@ use anyhow::{Context, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use client::TlsConfig;
 use percent_encoding::percent_decode_str;
-use redis::{Protocol, Reply};
+use redis::Reply;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use url::Url;
 
+use super::decoder::{Decoder, TOO_LARGE};
+
+/// The timeout of connecting, and of sending one chunk.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The size of a reply beyond which its value cannot be stored, and is not kept.
-const MAX_REPLY_BYTES: usize = 2 * redis::MAX_VALUE_BYTES;
-/// The error that stands for a reply that was not kept.
-const TOO_LARGE: &str = "ERR the value or one of its elements is too large";
+/// The replica may spend a minute on a large write, and then replicates it.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(120);
+const CHUNK_BYTES: usize = 64 << 10;
+/// Maximum size of a page of keys or of elements.
+const MAX_PAGE_BYTES: usize = 32 << 20;
+/// Maximum size of a reply that no command can split. No replica accepts a larger write.
+const MAX_INDIVISIBLE_BYTES: usize = 2 << 30;
+/// The start of the replica's error for a request or a reply that does not fit into its free memory.
+const NO_MEMORY: &str = "OOM the node has no memory left";
+const NO_SUCH_KEY: &str = "ERR no such key";
 
 /// The reason why one key cannot be copied. The import continues with the others.
 #[derive(Debug, thiserror::Error)]
@@ -25,16 +34,23 @@ const TOO_LARGE: &str = "ERR the value or one of its elements is too large";
 pub(super) struct KeyRejected(pub(super) String);
 
 impl KeyRejected {
+    /// The key was deleted between two commands.
+    pub(super) fn deleted() -> Self {
+        Self(NO_SUCH_KEY.to_owned())
+    }
+
     /// Returns whether the key or one of its groups was deleted or replaced between two commands.
     pub(super) fn is_concurrent_change(&self) -> bool {
-        ["ERR no such key", "NOGROUP", "WRONGTYPE"].iter().any(|start| self.0.starts_with(start))
+        [NO_SUCH_KEY, "NOGROUP", "WRONGTYPE"].iter().any(|start| self.0.starts_with(start))
     }
 }
 
 /// Turns an error reply into [`KeyRejected`] if it concerns only the key, and otherwise ends the import.
 pub(super) fn expect_success(reply: Reply) -> anyhow::Result<Reply> {
     let Reply::Error(error) = reply else { return Ok(reply) };
-    if matches!(error.code(), "ERR" | "NOGROUP" | "NOPERM" | "WRONGTYPE") {
+    if matches!(error.code(), "ERR" | "NOGROUP" | "NOPERM" | "WRONGTYPE")
+        || error.to_string().starts_with(NO_MEMORY)
+    {
         return Err(KeyRejected(error.to_string()).into());
     }
     bail!("cannot copy a key: {error}; run the command again")
@@ -44,7 +60,15 @@ pub(super) fn expect_success(reply: Reply) -> anyhow::Result<Reply> {
 pub(super) fn is_too_large(reply: &Reply) -> bool {
     let Reply::Error(error) = reply else { return false };
     let message = error.to_string();
-    message == TOO_LARGE || message.starts_with("ERR the reply would exceed")
+    [TOO_LARGE, NO_MEMORY, "ERR the reply would exceed"]
+        .iter()
+        .any(|start| message.starts_with(start))
+}
+
+/// Returns whether the replica may close the connection after `error`, because a request was too large.
+fn may_close_connection(error: &redis::Error) -> bool {
+    let message = error.to_string();
+    message.starts_with(NO_MEMORY) || message.starts_with("ERR Protocol error: the request exceeds")
 }
 
 pub(super) type Command = Vec<Bytes>;
@@ -121,12 +145,6 @@ pub(super) struct Connection {
     input: BytesMut,
 }
 
-struct Received {
-    /// The error is the reason why the reply cannot be decoded.
-    reply: Result<Reply, redis::Error>,
-    encoded_bytes: usize,
-}
-
 impl Connection {
     pub(super) async fn open(address: Address) -> anyhow::Result<Self> {
         let stream = async { timeout(TIMEOUT, address.connect()).await? };
@@ -151,27 +169,27 @@ impl Connection {
     pub(super) async fn call(&mut self, command: Command) -> anyhow::Result<Reply> {
         let name = command[0].escape_ascii().to_string();
         self.send(&[command]).await?;
-        match self.receive().await?.reply {
-            Ok(Reply::Error(error)) | Err(error) => {
-                bail!("{name} failed on {}: {error}", self.address)
-            }
-            Ok(reply) => Ok(reply),
+        match self.receive(MAX_PAGE_BYTES).await? {
+            Reply::Error(error) => bail!("{name} failed on {}: {error}", self.address),
+            reply => Ok(reply),
         }
     }
 
-    /// Returns one reply for each command. An oversized reply becomes an error reply, as does an array
-    /// that is larger than a collection that is stored as one value.
+    /// Returns one reply for each command. A reply that is larger than a collection that is stored as one
+    /// value becomes an error reply.
     pub(super) async fn pipeline(&mut self, commands: &[Command]) -> anyhow::Result<Vec<Reply>> {
-        let keep = |reply: &Reply, bytes| match reply {
-            Reply::Array(_) => bytes <= redis::MAX_COLLECTION_BYTES,
-            _ => bytes <= MAX_REPLY_BYTES,
-        };
-        self.exchange(commands, keep).await
+        self.exchange(commands, redis::MAX_COLLECTION_BYTES).await
     }
 
-    /// Sends a read, and keeps a reply of any size that can be decoded.
+    /// Sends a read. A reply above [`MAX_PAGE_BYTES`] becomes an error reply.
     pub(super) async fn read_page(&mut self, command: Command) -> anyhow::Result<Reply> {
-        Ok(self.exchange(&[command], |_, _| true).await?.swap_remove(0))
+        Ok(self.exchange(&[command], MAX_PAGE_BYTES).await?.swap_remove(0))
+    }
+
+    /// Sends the read of a string or of a single element, and keeps a reply of any size that the replica
+    /// could store.
+    pub(super) async fn read_indivisible(&mut self, command: Command) -> anyhow::Result<Reply> {
+        Ok(self.exchange(&[command], MAX_INDIVISIBLE_BYTES).await?.swap_remove(0))
     }
 
     /// Sends reads, and returns for each whether its reply is an empty array.
@@ -180,58 +198,86 @@ impl Connection {
         commands: &[Command],
     ) -> anyhow::Result<Vec<bool>> {
         let is_empty = |reply: &Reply| reply.items().is_some_and(<[Reply]>::is_empty);
-        let replies = self.exchange(commands, |reply, _| is_empty(reply)).await?;
+        let replies = self.exchange(commands, b"*0\r\n".len()).await?;
         Ok(replies.iter().map(is_empty).collect())
     }
 
-    /// Returns one reply for each command. `keep` gets a reply with its encoded size, and an error
-    /// reply takes the place of one that it rejects.
+    /// Sends writes to one key, and returns one reply for each. If a request is too large for the replica,
+    /// it replaces the connection and fails with [`KeyRejected`].
+    pub(super) async fn write_key(&mut self, commands: &[Command]) -> anyhow::Result<Vec<Reply>> {
+        // The replica may reply and close the connection before the request is complete.
+        let sent = self.send(commands).await;
+        let mut replies = Vec::new();
+        while replies.len() < commands.len() {
+            match self.receive(MAX_PAGE_BYTES).await {
+                Ok(Reply::Error(error)) if may_close_connection(&error) => {
+                    *self = Self::open(self.address.clone()).await?;
+                    bail!(KeyRejected(error.to_string()));
+                }
+                Ok(reply) => replies.push(reply),
+                Err(error) => return Err(sent.err().unwrap_or(error)),
+            }
+        }
+        sent?;
+        Ok(replies)
+    }
+
+    /// Returns one reply for each command. An error reply takes the place of one above `max_bytes`.
     async fn exchange(
         &mut self,
         commands: &[Command],
-        keep: impl Fn(&Reply, usize) -> bool,
+        max_bytes: usize,
     ) -> anyhow::Result<Vec<Reply>> {
-        let too_large = || Reply::Error(redis::Error::new(TOO_LARGE));
-        let mut replies = Vec::new();
         self.send(commands).await?;
+        let mut replies = Vec::new();
         while replies.len() < commands.len() {
-            let Received { reply, encoded_bytes } = self.receive().await?;
-            match reply {
-                Ok(reply) if keep(&reply, encoded_bytes) => replies.push(reply),
-                Ok(_) => replies.push(too_large()),
-                // The rest of the reply cannot be skipped, so the connection is replaced. Only a read
-                // has such a reply, so the remaining commands can be sent again.
-                Err(_) => {
-                    replies.push(too_large());
-                    *self = Self::open(self.address.clone()).await?;
-                    self.send(&commands[replies.len()..]).await?;
-                }
-            }
+            replies.push(self.receive(max_bytes).await?);
         }
         Ok(replies)
     }
 
+    /// Sends commands without copying their large arguments.
     async fn send(&mut self, commands: &[Command]) -> anyhow::Result<()> {
-        let mut request = Vec::new();
+        let mut buffer = Vec::new();
         for command in commands {
-            Reply::Array(command.iter().cloned().map(Reply::Bulk).collect())
-                .encode(Protocol::Resp2, &mut request);
+            buffer.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
+            for argument in command {
+                buffer.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
+                if argument.len() > CHUNK_BYTES {
+                    self.send_bytes(&buffer).await?;
+                    buffer.clear();
+                    self.send_bytes(argument).await?;
+                } else {
+                    buffer.extend_from_slice(argument);
+                }
+                buffer.extend_from_slice(b"\r\n");
+            }
         }
-        let sent = timeout(TIMEOUT, async {
-            self.stream.write_all(&request).await.and(self.stream.flush().await)
-        });
-        let sent = sent.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        sent.with_context(|| format!("cannot send to {}", self.address))
+        self.send_bytes(&buffer).await
     }
 
-    async fn receive(&mut self) -> anyhow::Result<Received> {
+    async fn send_bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        for chunk in bytes.chunks(CHUNK_BYTES) {
+            let sent = timeout(TIMEOUT, async {
+                self.stream.write_all(chunk).await.and(self.stream.flush().await)
+            });
+            let sent = sent.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+            sent.with_context(|| format!("cannot send to {}", self.address))?;
+        }
+        Ok(())
+    }
+
+    async fn receive(&mut self, max_bytes: usize) -> anyhow::Result<Reply> {
+        let mut decoder = Decoder::new(max_bytes);
         loop {
-            let before = self.input.len();
-            if let Some(reply) = Reply::decode(&mut self.input).transpose() {
-                return Ok(Received { reply, encoded_bytes: before - self.input.len() });
+            let decoded = decoder.decode(&mut self.input);
+            let decoded =
+                decoded.with_context(|| format!("cannot receive from {}", self.address))?;
+            if let Some(reply) = decoded {
+                return Ok(reply);
             }
-            self.input.reserve(1 << 16);
-            let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.input)).await;
+            self.input.reserve(CHUNK_BYTES);
+            let read = timeout(RECEIVE_TIMEOUT, self.stream.read_buf(&mut self.input)).await;
             let read = read.unwrap_or_else(|elapsed| Err(elapsed.into()));
             let len = read.with_context(|| format!("cannot receive from {}", self.address))?;
             ensure!(

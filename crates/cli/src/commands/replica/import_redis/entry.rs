@@ -1,11 +1,11 @@
-//! Reads, compares and writes whole keys. Of a large collection or a stream, it reads only the type,
-//! the length and the TTL.
+//! Reads, compares and writes whole keys. Of a large string, a large collection or a stream, it reads only
+//! the type, the length and the TTL.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use erased::SortErased as _;
-use redis::{MAX_COLLECTION_BYTES, MAX_VALUE_BYTES, Reply};
+use redis::{MAX_COLLECTION_BYTES, MAX_LARGE_VALUE_BYTES, Reply};
 use tokio::time::Instant;
 
 use super::connection::{Command, Connection, command, is_too_large};
@@ -14,6 +14,8 @@ use super::connection::{Command, Connection, command, is_too_large};
 const TTL_TOLERANCE: Duration = Duration::from_secs(1);
 /// A longer collection is read in pages.
 const MAX_WHOLE_LENGTH: usize = 1000;
+/// A longer string is not part of a pipeline.
+const MAX_WHOLE_STRING_BYTES: usize = MAX_COLLECTION_BYTES;
 /// The reply to PTTL for a key that does not exist.
 const NO_SUCH_KEY: i64 = -2;
 
@@ -34,7 +36,7 @@ const VALUE_TYPES: [ValueType; 6] = [
         length_command: "STRLEN",
         read_command: "GET",
         read_options: &[],
-        page_command: "GETRANGE",
+        page_command: "GET",
         write_command: "SET",
     },
     ValueType {
@@ -80,6 +82,10 @@ const VALUE_TYPES: [ValueType; 6] = [
 ];
 
 impl ValueType {
+    pub(super) fn is_string(&self) -> bool {
+        self.name == "string"
+    }
+
     pub(super) fn items_per_element(&self) -> usize {
         if matches!(self.name, "hash" | "zset") { 2 } else { 1 }
     }
@@ -108,12 +114,13 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    fn is_string(&self) -> bool {
-        self.value_type.name == "string"
-    }
-
-    fn needs_pages(&self) -> bool {
-        self.value_type.name == "stream" || (!self.is_string() && self.length > MAX_WHOLE_LENGTH)
+    /// Returns whether the key must be read and written apart from other keys.
+    fn is_large(&self) -> bool {
+        match self.value_type.name {
+            "stream" => true,
+            "string" => self.length > MAX_WHOLE_STRING_BYTES,
+            _ => self.length > MAX_WHOLE_LENGTH,
+        }
     }
 }
 
@@ -121,9 +128,11 @@ impl Measurement {
 pub(super) struct Entry {
     pub(super) value_type: &'static ValueType,
     pub(super) length: usize,
-    /// The arguments of the command that writes it, or `None` if it must be read in pages.
+    /// The arguments of the command that writes it, or `None` if it is too large for a pipeline.
     items: Option<Vec<Bytes>>,
     expiry: Option<Instant>,
+    /// The duration of the read, and so the most by which `expiry` can be too early.
+    round_trip: Duration,
 }
 
 fn key_command(name: &'static str, key: &Bytes) -> Command {
@@ -196,12 +205,12 @@ fn parse_type(replies: &[Reply]) -> KeyState<&'static ValueType> {
     }
 }
 
-/// Rejects a string that is too large for the replica, before it is read into memory.
+/// Rejects a string that is too large for any replica, before it is read into memory.
 fn check_length(value_type: &'static ValueType, replies: &[Reply]) -> KeyState<Measurement> {
     let [Reply::Integer(length)] = replies else { return unexpected(replies) };
     let measurement = Measurement { value_type, length: length.unsigned_abs() as usize };
-    if measurement.is_string() && measurement.length > MAX_VALUE_BYTES {
-        return Err(format!("the string exceeds {MAX_VALUE_BYTES} bytes"));
+    if value_type.is_string() && measurement.length > MAX_LARGE_VALUE_BYTES {
+        return Err(format!("the string exceeds {MAX_LARGE_VALUE_BYTES} bytes"));
     }
     Ok(Some(measurement))
 }
@@ -209,7 +218,7 @@ fn check_length(value_type: &'static ValueType, replies: &[Reply]) -> KeyState<M
 /// Estimates the memory of a measured key. The size of a collection's elements is unknown.
 pub(super) fn estimated_bytes(state: &KeyState<Measurement>) -> usize {
     match state {
-        Ok(Some(measurement)) if measurement.is_string() => measurement.length,
+        Ok(Some(measurement)) if measurement.value_type.is_string() => measurement.length,
         Ok(Some(_)) => MAX_COLLECTION_BYTES / 4,
         Ok(None) | Err(_) => 0,
     }
@@ -221,7 +230,7 @@ pub(super) async fn read(
     measurements: Vec<KeyState<Measurement>>,
 ) -> anyhow::Result<Vec<KeyState<Entry>>> {
     let commands = |key: &Bytes, measurement: &Measurement| {
-        if measurement.needs_pages() {
+        if measurement.is_large() {
             return vec![key_command("PTTL", key)];
         }
         let ValueType { read_command, read_options, .. } = *measurement.value_type;
@@ -233,9 +242,7 @@ pub(super) async fn read(
     let entry = |measurement: Measurement, replies: &[Reply]| {
         let (value, ttl_ms) = match replies {
             [Reply::Integer(ttl_ms)] => (None, ttl_ms),
-            [value, Reply::Integer(ttl_ms)] if is_too_large(value) && !measurement.is_string() => {
-                (None, ttl_ms)
-            }
+            [value, Reply::Integer(ttl_ms)] if is_too_large(value) => (None, ttl_ms),
             [Reply::Error(_), _] => return unexpected(replies),
             [value, Reply::Integer(ttl_ms)] => (Some(value), ttl_ms),
             _ => return unexpected(replies),
@@ -316,10 +323,10 @@ impl Entry {
             return None;
         }
         let expiry = u64::try_from(ttl_ms).ok().map(|ms| now + Duration::from_millis(ms));
-        Some(Self { value_type, length, items, expiry })
+        Some(Self { value_type, length, items, expiry, round_trip: now.elapsed() })
     }
 
-    pub(super) const fn is_paged(&self) -> bool {
+    pub(super) const fn is_large(&self) -> bool {
         self.items.is_none()
     }
 
@@ -334,8 +341,9 @@ impl Entry {
 
     /// Returns whether `other` has the same type, length and TTL.
     pub(super) fn has_metadata_of(&self, other: &Self) -> bool {
+        let tolerance = TTL_TOLERANCE + self.round_trip.max(other.round_trip);
         let has_same_ttl = match (self.expiry, other.expiry) {
-            (Some(own), Some(other)) => own.max(other) - own.min(other) < TTL_TOLERANCE,
+            (Some(own), Some(other)) => own.max(other) - own.min(other) < tolerance,
             (own, other) => own == other,
         };
         has_same_ttl && self.value_type.name == other.value_type.name && self.length == other.length

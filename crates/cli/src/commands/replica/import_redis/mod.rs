@@ -4,10 +4,12 @@
 //! when a pass finds no difference.
 
 mod connection;
+mod decoder;
 mod entry;
 mod parts;
 mod staging;
 mod stream;
+mod string;
 
 use std::collections::BTreeSet;
 use std::hash::RandomState;
@@ -27,7 +29,7 @@ use staging::{ExistingKey, Outcome};
 
 /// The last pass only compares.
 const MAX_PASSES: u32 = 4;
-/// The size of the values that are in memory together.
+/// The size of the small values that are in memory together.
 const CHUNK_BYTES: usize = 16 << 20;
 const HAS_OTHER_VALUE: &str = "the replica has another value; --replace overwrites it";
 
@@ -60,11 +62,11 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Returns whether a side must be read in pages, which can take long.
-    fn is_paged(&self) -> bool {
-        let is_paged =
-            |state: &KeyState<Entry>| matches!(state, Ok(Some(entry)) if entry.is_paged());
-        is_paged(&self.source) || is_paged(&self.target)
+    /// Returns whether a side is too large for a pipeline, so that reading it can take long.
+    fn is_large(&self) -> bool {
+        let is_large =
+            |state: &KeyState<Entry>| matches!(state, Ok(Some(entry)) if entry.is_large());
+        is_large(&self.source) || is_large(&self.target)
     }
 }
 
@@ -298,10 +300,10 @@ impl Import {
                 source,
                 target,
             });
-            let (paged, whole): (Vec<_>, _) = comparisons.partition(Comparison::is_paged);
-            self.write(whole).await?;
+            let (large, small): (Vec<_>, _) = comparisons.partition(Comparison::is_large);
+            self.write(small).await?;
             // A pipeline has relative TTLs, so it must not wait for a long copy.
-            for comparison in paged {
+            for comparison in large {
                 self.write(vec![comparison]).await?;
             }
         }
@@ -336,7 +338,7 @@ impl Import {
     }
 
     /// Returns the commands that make the target equal to the source. There are none if it is, or if
-    /// the key had to be copied in pages, which this function does.
+    /// the key is large, in which case this function copies it.
     async fn reconcile(&mut self, comparison: Comparison<'_>) -> anyhow::Result<Vec<Command>> {
         let key = comparison.key;
         let source = comparison.source.map_err(KeyRejected)?;
@@ -365,17 +367,22 @@ impl Import {
             return Ok(commands);
         }
         let existing = if may_replace { ExistingKey::Replace } else { ExistingKey::Keep };
-        self.copy_in_pages(key, &source, existing).await?;
+        self.copy_large(key, &source, existing).await?;
         Ok(Vec::new())
     }
 
-    async fn copy_in_pages(
+    async fn copy_large(
         &mut self,
         key: &Bytes,
         source: &Entry,
         existing: ExistingKey,
     ) -> anyhow::Result<()> {
-        match staging::copy(&mut self.source, &mut self.target, key, source, existing).await? {
+        let outcome = if source.value_type.is_string() {
+            string::copy(&mut self.source, &mut self.target, key, source, existing).await?
+        } else {
+            staging::copy(&mut self.source, &mut self.target, key, source, existing).await?
+        };
+        match outcome {
             Outcome::Copied { orphan_count } => {
                 self.copied.insert(self.id(key));
                 if orphan_count > 0 {

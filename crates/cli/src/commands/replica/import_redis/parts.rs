@@ -1,4 +1,4 @@
-//! Reads a large collection or a stream in parts of bounded size.
+//! Reads a large key in parts of bounded size. A string, an element or a stream entry is never split.
 
 use std::hash::{BuildHasher as _, Hash, RandomState};
 
@@ -50,6 +50,10 @@ pub(super) async fn read(
     sink: &mut impl Sink,
 ) -> anyhow::Result<()> {
     let start = match entry.value_type.name {
+        "string" => {
+            let value = read_string(server, key).await?;
+            return sink.accept(Part::Elements(vec![vec![value]])).await;
+        }
         "hash" | "set" => Position::Cursor("0".into()),
         "stream" => {
             let state = StreamState::read(server, key).await?;
@@ -60,6 +64,14 @@ pub(super) async fn read(
         _ => Position::Index(0),
     };
     read_elements(server, key, entry, start, sink).await
+}
+
+pub(super) async fn read_string(server: &mut Connection, key: &Bytes) -> anyhow::Result<Bytes> {
+    match expect_success(server.read_indivisible(command("GET", [key.clone()])).await?)? {
+        Reply::Bulk(value) => Ok(value),
+        Reply::Null => bail!(KeyRejected::deleted()),
+        _ => bail!("the reply to GET is invalid"),
+    }
 }
 
 async fn read_elements(
@@ -74,7 +86,12 @@ async fn read_elements(
     let mut count = FIRST_PAGE_ELEMENTS;
     let mut may_have_field_ttls = value_type.name == "hash";
     while let Some(position) = &next {
-        let reply = server.read_page(page_command(value_type, key, position, count)).await?;
+        let page = page_command(value_type, key, position, count);
+        let reply = if count > 1 {
+            server.read_page(page).await?
+        } else {
+            server.read_indivisible(page).await?
+        };
         if count > 1 && is_too_large(&reply) {
             count = 1;
             continue;

@@ -108,7 +108,7 @@ impl StagingKey<'_> {
 
     /// Sends transactions, and fails with the first error in them.
     async fn execute(&mut self, transactions: &[Command]) -> anyhow::Result<Vec<Reply>> {
-        let replies = self.target.pipeline(transactions).await?;
+        let replies = self.target.write_key(transactions).await?;
         for reply in &replies {
             for result in reply.items().unwrap_or(std::slice::from_ref(reply)) {
                 if matches!(result, Reply::Error(_)) {
@@ -158,6 +158,11 @@ impl Sink for StagingKey<'_> {
                     let written =
                         remaining.split_off(..write_length(remaining)).unwrap_or_default();
                     self.add_transaction(&mut pipeline, &self.write_commands(written));
+                    // The replica's memory budget may have space for only one large element.
+                    if size_of_elements(written) > MAX_WRITE_BYTES {
+                        self.execute(&pipeline).await?;
+                        pipeline.clear();
+                    }
                 }
                 return self.execute(&pipeline).await.map(drop);
             }

@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use redis::Reply;
 
-use super::connection::{Command, Connection, command, expect_success};
+use super::connection::{Command, Connection, command, expect_success, is_too_large};
 use super::entry::bulk_strings;
 use super::parts::{Element, Part, Sink, number};
 
@@ -132,8 +132,16 @@ pub(super) async fn read_groups(
 
 impl StreamState {
     pub(super) async fn read(server: &mut Connection, key: &Bytes) -> anyhow::Result<Self> {
-        let items = read_array(server, command("XINFO STREAM", [key.clone()])).await?;
-        let fields = InfoFields(&items);
+        let mut info = command("XINFO STREAM", [key.clone()]);
+        let mut reply = server.read_page(info.clone()).await?;
+        // The short form has the first and the last entry. The full form, which Redis has since 6.0, can
+        // be limited to one.
+        if is_too_large(&reply) {
+            info.extend(["FULL".into(), "COUNT".into(), number(1)]);
+            reply = server.read_indivisible(info).await?;
+        }
+        let reply = expect_success(reply)?;
+        let fields = InfoFields::of(&reply);
         Ok(Self {
             length: fields.integer("length").context("the reply to XINFO has no `length`")?,
             last_id: fields.bytes("last-generated-id")?,
