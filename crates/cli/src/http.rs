@@ -27,6 +27,8 @@ use crate::url;
 /// Default request timeout; long polls set their own. It exceeds the services' own timeouts, whose
 /// errors name a cause.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A page of keys can have the replica's largest value, in base64.
+const MAX_RESPONSE_BYTES: usize = 2 * redis::MAX_LARGE_VALUE_BYTES;
 
 pub(crate) const UNEXPECTED_RESPONSE: &str =
     "unexpected response; check that the endpoint is the right service";
@@ -172,6 +174,7 @@ impl Http {
     pub(crate) fn config(&self) -> Config {
         let mut config = Config {
             timeout: REQUEST_TIMEOUT,
+            max_reply_bytes: MAX_RESPONSE_BYTES,
             trust: Arc::clone(&self.trust),
             authorization: self.authorization.clone(),
             ..Config::default()

@@ -1,6 +1,7 @@
 """redis-cli, the import from Redis, and a restore."""
 
 import json
+import os
 import shutil
 import subprocess
 import threading
@@ -8,6 +9,7 @@ import threading
 import redis
 from qa.servers import wait_until
 
+from .cluster import LOOPBACK, Cluster
 from .fixture import REDIS_PORT, ClusterTest
 
 LARGE_LENGTH = 200_000
@@ -41,6 +43,12 @@ def stream_state(client, key):
     return [info[name] for name in names], client.xrange(key), groups
 
 
+def run_import(cluster, command, status):
+    """Returns the reason for each key that was not copied, and the number of the others."""
+    *rejected, summary = map(json.loads, cluster.run(*command, status=status).splitlines())
+    return {it["key"]: it["reason"] for it in rejected}, summary["copied"]
+
+
 class Import(ClusterTest):
     @classmethod
     def setUpClass(cls):
@@ -60,10 +68,7 @@ class Import(ClusterTest):
         return "quartet", "--token", self.cluster.token, "--output=json", "replica", "import-redis", *urls, *flags
 
     def run_import(self, *flags, status=0):
-        """Returns the reason for each key that was not copied, and the number of the others."""
-        output = self.cluster.run(*self.import_command(*flags), status=status)
-        *rejected, summary = map(json.loads, output.splitlines())
-        return {it["key"]: it["reason"] for it in rejected}, summary["copied"]
+        return run_import(self.cluster, self.import_command(*flags), status)
 
     def test_redis_cli(self):
         cli = "redis-cli", "-u", self.cluster.url().replace("//:", "//default:")
@@ -92,7 +97,7 @@ class Import(ClusterTest):
 
     def test_every_key_that_is_not_copied_is_named(self):
         source = self.source()
-        source.mset({"fine": 1, "": 1, "k" * 1025: 1, "huge": b"x" * (2**22 + 1), "taken": "new"})
+        source.mset({"fine": 1, "": 1, "k" * 1025: 1, "taken": "new"})
         source.rpush("huge element", *[b"x"] * 2000, b"x" * (2**22 + 1))
         source.hset("large expiring", mapping=dict.fromkeys(range(2000), 1))
         source.hexpire("large expiring", 600, "1999")
@@ -101,7 +106,7 @@ class Import(ClusterTest):
         self.source(20).set("distant", 1)
         self.client.mset({"taken": "old", "own": 1})
         rejected, copied = self.run_import(status=1)
-        names = {"", "k" * 1025, "huge", "expiring", "large expiring", "distant"}
+        names = {"", "k" * 1025, "expiring", "large expiring", "distant"}
         self.assertEqual((set(rejected), copied, self.client.get("taken")), (names | {"taken"}, 2, b"old"))
         self.assertEqual(set(self.run_import("--replace", status=1)[0]), names)
         self.assertEqual(self.client.mget("taken", "own", "fine"), [b"new", b"1", b"1"])
@@ -237,6 +242,80 @@ class Import(ClusterTest):
         self.addCleanup(stop.set)
         rejected, copied = self.run_import(status=1)
         self.assertEqual((list(rejected), copied), (["busy"], 2000))
+
+
+class ImportOfLargeValues(ClusterTest):
+    """One node, whose memory budget has space for one value of `VALUE_BYTES`, but not for two."""
+
+    BUDGET_BYTES = 64 * 2**20
+    VALUE_BYTES = 40 * 2**20
+
+    @classmethod
+    def new_cluster(cls):
+        return Cluster([LOOPBACK], f"limits.max_buffered_bytes = {cls.BUDGET_BYTES}")
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.cluster.start_redis(REDIS_PORT)
+
+    def setUp(self):
+        super().setUp()
+        self.source = redis.Redis(port=REDIS_PORT)
+        self.addCleanup(self.source.close)
+        self.source.flushall()
+        self.target = self.connect()
+        self.value = os.urandom(self.VALUE_BYTES)
+
+    def run_import(self, *flags, status=0):
+        urls = f"--from={LOOPBACK}:{REDIS_PORT}", f"--to={self.cluster.url()}"
+        return run_import(self.cluster, ("quartet", "--output=json", "replica", "import-redis", *urls, *flags), status)
+
+    def test_string_is_copied_with_its_ttl_and_compared(self):
+        self.source.set("string", self.value, ex=7200)
+        self.assertEqual(self.run_import(), ({}, 1))
+        self.assertEqual(self.target.keys(), [b"string"])
+        self.assertTrue(self.target.get("string") == self.value)
+        self.assertAlmostEqual(self.target.pexpiretime("string"), self.source.pexpiretime("string"), delta=1000)
+
+        self.source.setbit("string", 8 * self.VALUE_BYTES - 1, 1 - self.value[-1] % 2)
+        self.assertEqual(list(self.run_import(status=1)[0]), ["string"])
+        self.assertTrue(self.target.get("string") == self.value)
+        self.source.persist("string")
+        self.assertEqual(self.run_import("--replace"), ({}, 1))
+        self.assertTrue(self.target.get("string") == self.source.get("string"))
+        self.assertEqual(self.target.ttl("string"), -1)
+
+    def test_elements_are_copied(self):
+        self.source.hset("hash", mapping={"large": self.value, "small": 1})
+        self.source.rpush("list", "first", self.value, "last")
+        self.source.xadd("stream", {"large": self.value}, id="1-1")
+        self.assertEqual(self.run_import(), ({}, 3))
+        self.assertTrue(self.target.hgetall("hash") == self.source.hgetall("hash"))
+        self.assertTrue(self.target.lrange("list", 0, -1) == [b"first", self.value, b"last"])
+        self.assertTrue(self.target.xrange("stream") == self.source.xrange("stream"))
+
+    def test_value_above_budget_is_named_and_import_continues(self):
+        self.source.mset({"string": self.value * 2, "fine": 1})
+        self.source.rpush("list", "first", self.value * 2)
+        rejected, copied = self.run_import(status=1)
+        self.assertEqual((set(rejected), copied, self.target.keys()), ({"string", "list"}, 1, [b"fine"]))
+        for reason in rejected.values():
+            self.assertIn(f"exceeds {self.BUDGET_BYTES} bytes", reason)
+
+
+class LargeStringInCli(ClusterTest):
+    @classmethod
+    def new_cluster(cls):
+        return Cluster([LOOPBACK])
+
+    def test_string_above_default_response_limit_is_read(self):
+        value = "x" * (2**26 + 1)
+        self.connect().set("large", value)
+        quartet = "quartet", f"--endpoint=http://{LOOPBACK}:{self.cluster.nodes[0].port}"
+        self.assertTrue(self.cluster.run(*quartet, "kv", "get", "--store=replica", "large").rstrip("\n") == value)
+        batch_get = subprocess.run([*quartet, "replica", "get", "large"], capture_output=True, text=True, check=False)
+        self.assertIn("quartet kv get --store replica", batch_get.stderr)
 
 
 class Restore(ClusterTest):

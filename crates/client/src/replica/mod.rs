@@ -141,7 +141,8 @@ impl Replica {
     ///
     /// Fails if no node can provide the requested consistency. Returns `history-lost` if the
     /// session has observed writes that a failover discarded. Returns `conflict` for a Redis stream
-    /// or a collection of more than 4 MiB, which [`Replica::elements`] reads.
+    /// or a collection of more than 4 MiB, which [`Replica::elements`] reads. A Redis string can exceed
+    /// the default of [`crate::http::Config::max_reply_bytes`].
     pub async fn get(&self, key: &[u8], options: &ReadOptions) -> Result<Option<Value>, Error> {
         match self.send(options.add_to(self.requests().get(key))).await {
             Ok(response) => Value::from_reply(response.reply()).map(Some),

@@ -1,11 +1,13 @@
 //! `quartet replica get`, `increment` and `ttl`: the key operations that only the replica has.
 
+use anyhow::bail;
 use api::replica::IncrementRequest;
 use client::request::{KeyRead, KeyWrite, Request};
 
 use super::super::Session;
 use super::super::kv::write_replica;
 use super::{item_text, readable_key};
+use crate::http;
 use crate::output::{Table, note, say};
 use crate::url::key_bytes;
 
@@ -98,7 +100,14 @@ impl UpdateOptions {
 
 pub(super) async fn get(session: &Session, args: GetArgs) -> anyhow::Result<()> {
     let request = args.options.add_to(session.replica()?.get_many(&args.keys));
-    let Some(response) = session.call(request).await? else { return Ok(()) };
+    let response = match http::send(request).await {
+        Ok(response) => response,
+        Err(error) if error.status == Some(413) => {
+            bail!("{error}\nhint: `quartet kv get --store replica KEY` reads a string of any size")
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let Some(response) = session.render(&response)? else { return Ok(()) };
     let mut table = Table::new(["KEY", "VALUE", "VERSION"]);
     for item in response.items {
         let value = item_text(&item);

@@ -14,8 +14,8 @@ use serde::Deserialize;
 
 use super::super::download::BackupVerifier;
 
-/// Longer than the line of the largest value, even if every byte is escaped.
-const MAX_LINE_BYTES: usize = 512 << 20;
+/// Longer than the line of the largest record. A write has at most 2 GiB, and a large value is in base64.
+const MAX_LINE_BYTES: usize = 3 << 30;
 pub(super) const NOT_A_SNAPSHOT: &str =
     "the response is not a replica snapshot; check that the endpoint is a replica";
 
