@@ -155,6 +155,10 @@ impl LowestHashes {
         while self.bytes > MAX_HASH_PAGE_BYTES && self.by_hash.len() > 1 {
             self.drop_highest();
         }
+        // A single record may be as large as the store allows.
+        if self.by_hash.first_key_value().is_some_and(|(_, records)| records.len() == 1) {
+            return Ok(());
+        }
         check_size(self.bytes)
     }
 
@@ -283,6 +287,16 @@ mod tests {
         });
         found.sort_unstable();
         assert_eq!(found, Vec::from_iter(1..=50));
+    }
+
+    #[test]
+    fn step_by_hash_returns_records_above_reply_limit() {
+        let mut source = Window { value: vec![0; crate::MAX_REPLY_BYTES + 1].into(), ..window(3) };
+        let first_cursor = Cursor { pass: Pass::ByHash, offset: 0 }.encode();
+        let mut found =
+            scan(3, |_, cursor| step(&mut source, &node(1), cursor.max(first_cursor), 10));
+        found.sort_unstable();
+        assert_eq!(found, [1, 2, 3]);
     }
 
     #[test]
