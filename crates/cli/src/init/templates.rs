@@ -32,6 +32,11 @@ pub(super) fn service(record: &Record, service: Service, index: usize) -> String
     for (protocol, port) in protocol_ports(service) {
         let address = listen(port + record.port_offset);
         lines.push(format!("\n[{protocol}]\nlisten = [\"{address}\"]"));
+        // Consul's clients expect IDs to be unique only per host. All members must agree on the setting,
+        // so a cluster that starts with one host has it too.
+        if *protocol == "consul" {
+            lines.push("host_nodes = true".to_owned());
+        }
     }
     if service != Service::Coordinator && record.has(Service::Coordinator) {
         lines.push(format!("\n[coordinator]\nendpoints = {:?}", record.urls(Service::Coordinator)));

@@ -95,6 +95,18 @@ fn later_run_writes_only_missing_files() {
 }
 
 #[test]
+fn initial_and_added_coordinators_give_each_consul_host_its_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path();
+    init(out, "--hosts a").unwrap();
+    init(out, "--hosts b").unwrap();
+    for file in ["a/coordinator.toml", "b/coordinator.toml"] {
+        let settings: toml::Table = toml::from_str(&read(out, file)).unwrap();
+        assert_eq!(settings["consul"]["host_nodes"].as_bool(), Some(true), "{file}");
+    }
+}
+
+#[test]
 fn consecutive_token_steps_accept_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path();
