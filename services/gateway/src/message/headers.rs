@@ -264,22 +264,35 @@ pub(crate) fn add_client_and_port(headers: &mut HeaderMap, client: Option<IpAddr
     if let Some(client) = client {
         headers.insert(X_REAL_IP, address_value(client.to_canonical()));
     }
-    let port = public_port(headers);
-    headers.entry(X_FORWARDED_PORT).or_insert(port);
+    if let Some(port) = missing_port(headers) {
+        headers.insert(X_FORWARDED_PORT, port);
+    }
 }
 
 /// Returns the port of the last host in `X-Forwarded-Host`, or the default port of `X-Forwarded-Proto`.
-fn public_port(headers: &HeaderMap) -> HeaderValue {
-    if let Some(host) = headers.get_all(X_FORWARDED_HOST).iter().next_back()
-        && let Some((_, port)) = host.to_str().unwrap_or_default().rsplit_once(':')
-        && let Ok(port) = port.parse::<u16>()
-    {
-        return port.into();
+/// Returns `None` if a trusted proxy has set the port. One scan is cheaper than three lookups.
+fn missing_port(headers: &HeaderMap) -> Option<HeaderValue> {
+    let mut host = None;
+    let mut scheme = None;
+    for (name, value) in headers {
+        match name.as_str() {
+            "x-forwarded-port" => return None,
+            "x-forwarded-host" => host = Some(value),
+            "x-forwarded-proto" => scheme = scheme.or(Some(value.as_bytes())),
+            _ => (),
+        }
     }
-    match headers.get(X_FORWARDED_PROTO).map(HeaderValue::as_bytes) {
-        Some(b"https" | b"wss") => HeaderValue::from_static("443"),
-        _ => HeaderValue::from_static("80"),
+    if let Some(port) = host.and_then(port_of) {
+        return Some(port.into());
     }
+    let is_secure = matches!(scheme, Some(b"https" | b"wss"));
+    Some(HeaderValue::from_static(if is_secure { "443" } else { "80" }))
+}
+
+fn port_of(host: &HeaderValue) -> Option<u16> {
+    let host = host.to_str().ok()?;
+    let colon = host.bytes().rposition(|byte| byte == b':')?;
+    host[colon + 1..].parse().ok()
 }
 
 /// Appends an address to `X-Forwarded-For`. The result is a single header, because some servers
@@ -341,11 +354,14 @@ fn address_value(address: IpAddr) -> HeaderValue {
     let IpAddr::V4(address) = address else { return text(&address.to_string()) };
     let mut dotted = [b'.'; "255.255.255.255".len()];
     let mut len = 0;
-    let mut number = itoa::Buffer::new();
     for octet in address.octets() {
-        let digits = number.format(octet).as_bytes();
-        dotted[len..len + digits.len()].copy_from_slice(digits);
-        len += digits.len() + 1;
+        for place in [100, 10, 1] {
+            if octet >= place || place == 1 {
+                dotted[len] = b'0' + octet / place % 10;
+                len += 1;
+            }
+        }
+        len += 1;
     }
     HeaderValue::from_bytes(&dotted[..len - 1]).expect("an IPv4 address is a valid header value")
 }
@@ -370,6 +386,28 @@ mod tests {
     fn pass(map: &mut HeaderMap, client: &Downstream) {
         to_upstream(map, client, &Pseudonym::new("gw", 1), Version::HTTP_11);
         assert_eq!(map.remove(VIA).unwrap(), "1.1 gw.00000001");
+    }
+
+    #[test]
+    fn address_value_equals_standard_form_for_every_octet() {
+        for octet in 0..=u8::MAX {
+            for address in [[octet; 4], [octet, 0, 105, 20]].map(IpAddr::from) {
+                assert_eq!(address_value(address), address.to_string());
+            }
+        }
+    }
+
+    #[test]
+    fn forwarded_port_follows_proxy_then_last_host_then_scheme() {
+        let port = |lines: &[(&'static str, &'static str)]| {
+            let mut map = headers(lines);
+            add_client_and_port(&mut map, None);
+            map.remove(X_FORWARDED_PORT).unwrap()
+        };
+        assert_eq!(port(&[("x-forwarded-host", "a:81"), ("x-forwarded-port", "82")]), "82");
+        assert_eq!(port(&[("x-forwarded-host", "a:81"), ("x-forwarded-host", "[::1]:83")]), "83");
+        assert_eq!(port(&[("x-forwarded-host", "[::1]"), ("x-forwarded-proto", "https")]), "443");
+        assert_eq!(port(&[("x-forwarded-host", "a:65536")]), "80");
     }
 
     #[test]
