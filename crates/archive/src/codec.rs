@@ -35,7 +35,7 @@ pub fn encode(message: &impl Serialize) -> Bytes {
         .expect("an archive message is always serializable");
     let (header, body) = encoded.split_at_mut(HEADER_BYTES);
     header[..4].copy_from_slice(&(body.len() as u32).to_le_bytes());
-    header[4..].copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
+    header[4..].copy_from_slice(&checksum::crc32c(body).to_le_bytes());
     encoded.into()
 }
 
@@ -90,7 +90,7 @@ impl Header {
 
     fn decode_body<M: DeserializeOwned>(&self, body: &[u8]) -> Result<M, DecodeError> {
         // Zeros have the checksum of an empty body, which no message has.
-        if body.is_empty() || crc32c::crc32c(body) != self.checksum {
+        if body.is_empty() || checksum::crc32c(body) != self.checksum {
             return Err(DecodeError::Corrupt);
         }
         postcard::from_bytes(body).map_err(DecodeError::Unknown)

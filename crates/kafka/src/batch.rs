@@ -61,7 +61,7 @@ impl BatchHeader {
         if usize::try_from(header.batch_length) != Ok(batch.len() - LENGTH_END) {
             return Err(ErrorCode::InvalidRecord.with("a partition needs exactly one whole batch"));
         }
-        if header.crc != crc32c::crc32c(&batch[ATTRIBUTES_AT..]) {
+        if header.crc != checksum::crc32c(&batch[ATTRIBUTES_AT..]) {
             return Err(ErrorCode::CorruptMessage.with("the checksum of the batch is wrong"));
         }
         Ok(header)
@@ -95,7 +95,7 @@ impl BatchHeader {
 }
 
 pub(crate) fn set_checksum(batch: &mut [u8]) {
-    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    let crc = checksum::crc32c(&batch[ATTRIBUTES_AT..]);
     batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
 }
 

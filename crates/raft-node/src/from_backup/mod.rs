@@ -122,7 +122,7 @@ pub fn stage_restore(
     let failed = |source| ImportError::Founders { path: path.clone(), source };
     file_system().create_dir_all(data_dir).map_err(failed)?;
     identity::load_or_generate(data_dir)?;
-    let digest = format!("{:08x}-{}", crc32c::crc32c(&snapshot), snapshot.len());
+    let digest = format!("{:08x}-{}", checksum::crc32c(&snapshot), snapshot.len());
     let store = SnapshotStore::open(file_system(), &dir)?;
     store.save(group, &Snapshot { index, term, bytes: snapshot })?;
     let staged = StagedRestore { name, founders: initial_peers, digest };

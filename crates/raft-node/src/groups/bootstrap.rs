@@ -204,7 +204,7 @@ fn agrees(
 
 fn digest(membership: &Membership) -> String {
     let bytes = membership.encode();
-    format!("{:08x}-{}", crc32c::crc32c(&bytes), bytes.len())
+    format!("{:08x}-{}", checksum::crc32c(&bytes), bytes.len())
 }
 
 fn add_member(

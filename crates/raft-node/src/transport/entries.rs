@@ -257,7 +257,7 @@ fn encode(entry: &Entry, to: &mut BytesMut) {
     to.put_u64_le(entry.term.0);
     to.put_u32_le(u32::try_from(entry.payload.len()).expect("an entry is smaller than a segment"));
     to.put_u8(entry.kind as u8);
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&to[start..]), &entry.payload);
+    let crc = checksum::crc32c_append(checksum::crc32c(&to[start..]), &entry.payload);
     to.put_u32_le(crc);
     to.extend_from_slice(&entry.payload);
 }
@@ -306,7 +306,7 @@ fn decode(bytes: &mut BytesMut) -> Result<Option<Entry>, EntriesError> {
     }
     let record = bytes.split_to(HEADER_BYTES + len).freeze();
     let payload = record.slice(HEADER_BYTES..);
-    let actual = crc32c::crc32c_append(crc32c::crc32c(&record[..HEADER_BYTES - 4]), &payload);
+    let actual = checksum::crc32c_append(checksum::crc32c(&record[..HEADER_BYTES - 4]), &payload);
     if actual != crc {
         return Err(EntriesError::Corrupt);
     }

@@ -353,7 +353,7 @@ impl Fetch<'_> {
     async fn finish(&mut self) -> Result<Option<FetchedSnapshot>, FetchError> {
         let rest = self.buffer.split().freeze();
         let Some(mut file) = self.file.take() else {
-            let is_intact = self.origin.is_some_and(|origin| origin.crc == crc32c::crc32c(&rest));
+            let is_intact = self.origin.is_some_and(|origin| origin.crc == checksum::crc32c(&rest));
             return Ok(is_intact.then_some(FetchedSnapshot::Memory(rest)));
         };
         self.transport

@@ -289,7 +289,7 @@ impl<'a> BodyWriter<'a> {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_unhurried(bytes, HEADER as u64 + self.written)?;
         self.written += bytes.len() as u64;
-        self.crc = crc32c::crc32c_append(self.crc, bytes);
+        self.crc = checksum::crc32c_append(self.crc, bytes);
         Ok(())
     }
 }
@@ -334,13 +334,13 @@ impl Header {
 
 /// Returns the checksum of the header without its checksum field.
 fn header_crc(header: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&header[0..12]), &header[16..HEADER])
+    checksum::crc32c_append(checksum::crc32c(&header[0..12]), &header[16..HEADER])
 }
 
 fn decode(group: GroupId, bytes: Bytes, file: PathBuf) -> Result<Snapshot, SnapshotError> {
     let header = decode_header(group, &bytes, &file)?;
     let body = bytes.slice(HEADER..);
-    if header.len != body.len() as u64 || header.crc != crc32c::crc32c(&body) {
+    if header.len != body.len() as u64 || header.crc != checksum::crc32c(&body) {
         return Err(SnapshotError::Corrupt { group, file });
     }
     Ok(Snapshot { index: header.index, term: header.term, bytes: body })
@@ -406,7 +406,7 @@ impl SnapshotReader {
         let mut crc = 0;
         for position in (0..self.header.len).step_by(CHUNK_BYTES) {
             let chunk = self.read(position, CHUNK_BYTES)?;
-            crc = crc32c::crc32c_append(crc, &chunk);
+            crc = checksum::crc32c_append(crc, &chunk);
             if !pace(chunk.len() as u64) {
                 return Ok(());
             }
@@ -533,7 +533,7 @@ mod tests {
         let reader = store.reader(GROUP).unwrap().unwrap();
         store.save(GROUP, &snapshot(8, b"newer")).unwrap();
         assert_eq!((reader.index(), reader.term(), reader.body_len()), (Index(7), Term(2), 10));
-        assert_eq!(reader.crc(), crc32c::crc32c(b"0123456789"));
+        assert_eq!(reader.crc(), checksum::crc32c(b"0123456789"));
         assert_eq!(reader.read(0, 4).unwrap(), &b"0123"[..]);
         assert_eq!(reader.read(8, 4).unwrap(), &b"89"[..]);
         assert_eq!(reader.read(11, 4).unwrap(), &b""[..]);

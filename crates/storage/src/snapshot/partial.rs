@@ -57,7 +57,7 @@ impl SnapshotOrigin {
         bytes.put_u64_le(self.term.0);
         bytes.put_u64_le(self.len);
         bytes.put_u32_le(self.crc);
-        bytes.put_u32_le(crc32c::crc32c(&bytes));
+        bytes.put_u32_le(checksum::crc32c(&bytes));
         bytes.resize(HEADER, 0);
         bytes
     }
@@ -71,7 +71,7 @@ impl SnapshotOrigin {
             len: fields.get_u64_le(),
             crc: fields.get_u32_le(),
         };
-        (fields.get_u32_le() == crc32c::crc32c(&bytes[..FIELDS_BYTES])).then_some(origin)
+        (fields.get_u32_le() == checksum::crc32c(&bytes[..FIELDS_BYTES])).then_some(origin)
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
     /// Returns a directory that holds `received` as the start of a download of the body "state".
     fn interrupted(received: &[u8]) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
-        let crc = crc32c::crc32c(b"state");
+        let crc = checksum::crc32c(b"state");
         let origin = SnapshotOrigin::new(NodeId(3), (Index(7), Term(2)), 5, crc);
         open(&dir).create_partial(GROUP, origin).unwrap().append(received).unwrap();
         dir

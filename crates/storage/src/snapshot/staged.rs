@@ -81,7 +81,7 @@ impl StagedSnapshot {
         let written = self.file.write_unhurried(bytes, HEADER as u64 + self.len);
         written.map_err(io_error("write", &self.path))?;
         self.len += bytes.len() as u64;
-        self.crc = crc32c::crc32c_append(self.crc, bytes);
+        self.crc = checksum::crc32c_append(self.crc, bytes);
         Ok(())
     }
 

@@ -166,7 +166,7 @@ pub(crate) fn read_footer(
     let Some(head) = RecordHeader::decode(head, header.salt) else { return Ok(None) };
     let intact = head.kind == Kind::Footer
         && head.len as usize == payload.len()
-        && head.payload_crc == crc32c::crc32c(payload);
+        && head.payload_crc == checksum::crc32c(payload);
     Ok(if intact { decode_footer(payload) } else { None })
 }
 

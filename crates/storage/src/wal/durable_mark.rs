@@ -57,7 +57,7 @@ impl DurableMark {
 fn encode(lsn: u64) -> [u8; LEN] {
     let mut bytes = [VERSION; LEN];
     bytes[1..9].copy_from_slice(&lsn.to_le_bytes());
-    let checksum = crc32c::crc32c(&bytes[..9]);
+    let checksum = checksum::crc32c(&bytes[..9]);
     bytes[9..].copy_from_slice(&checksum.to_le_bytes());
     bytes
 }

@@ -16,8 +16,8 @@
 //! **Invariant:** the chain checksum covers all record headers, which contain the payload
 //! checksums, so it covers every byte without hashing payloads twice.
 
+use checksum::{crc32c, crc32c_append};
 use consensus::{Entry, EntryKind};
-use crc32c::{crc32c, crc32c_append};
 
 /// The unit that a disk writes atomically.
 pub(crate) const SECTOR: u64 = 512;

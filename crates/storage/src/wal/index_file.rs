@@ -49,7 +49,7 @@ fn identity(number: u64, salt: u32) -> Vec<u8> {
 
 fn encode(number: u64, salt: u32, contents: &Contents) -> Vec<u8> {
     let checked = [identity(number, salt), encode_footer(contents)].concat();
-    let crc = crc32c::crc32c(&checked);
+    let crc = checksum::crc32c(&checked);
     [&MAGIC[..], &VERSION.to_le_bytes(), &crc.to_le_bytes(), &checked].concat()
 }
 
@@ -57,7 +57,7 @@ fn decode(bytes: &[u8], number: u64, salt: u32) -> Option<Contents> {
     let (header, checked) = bytes.split_at_checked(CHECKED_AT)?;
     let is_intact = header.starts_with(&MAGIC)
         && u32_at(header, 8) == VERSION
-        && u32_at(header, 12) == crc32c::crc32c(checked);
+        && u32_at(header, 12) == checksum::crc32c(checked);
     if !is_intact {
         return None;
     }

@@ -151,7 +151,7 @@ impl ReadPlan {
                 }
                 window.chunk = chunk.min(read_ahead.remaining(payload_at));
                 let payload = window.get(payload_at, header.len as usize)?;
-                let intact = crc32c::crc32c(&payload) == header.payload_crc;
+                let intact = checksum::crc32c(&payload) == header.payload_crc;
                 let skips_check = mutants::is(Mutant::PayloadUnchecked);
                 if !intact && !skips_check {
                     return Err(SegmentReadError::Corrupt(record_at));

@@ -95,7 +95,7 @@ fn encode(node: NodeId, position: LogPosition) -> Vec<u8> {
     bytes.put_u64(node.0);
     bytes.put_u64(position.index.0);
     bytes.put_u64(position.term.0);
-    let checksum = crc32c::crc32c(&bytes);
+    let checksum = checksum::crc32c(&bytes);
     bytes.put_u32(checksum);
     bytes
 }

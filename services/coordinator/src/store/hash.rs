@@ -23,7 +23,7 @@ impl Store {
     pub fn digest(&self) -> u32 {
         let mut hash = 0;
         let Ok(()) = self.without_secrets().encode_to(|bytes| {
-            hash = crc32c::crc32c_append(hash, bytes);
+            hash = checksum::crc32c_append(hash, bytes);
             Ok::<_, Infallible>(())
         });
         hash
@@ -48,10 +48,10 @@ impl Mvcc {
                 record.lease.0.cast_unsigned(),
             ];
             for number in numbers {
-                hash = crc32c::crc32c_append(hash, &number.to_le_bytes());
+                hash = checksum::crc32c_append(hash, &number.to_le_bytes());
             }
-            hash = crc32c::crc32c_append(hash, &record.key);
-            hash = crc32c::crc32c_append(hash, &record.value);
+            hash = checksum::crc32c_append(hash, &record.key);
+            hash = checksum::crc32c_append(hash, &record.value);
         }
         let revision = revision.unwrap_or(self.revision());
         Ok(KeysHash { hash, revision, compacted: self.compacted() })

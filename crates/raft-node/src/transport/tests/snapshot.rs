@@ -126,7 +126,7 @@ async fn range_requests_follow_rfc_9110() {
     assert_eq!((status, body.len()), (200, 1000));
     assert_eq!(headers["accept-ranges"], "bytes");
     assert_eq!(headers["x-quartet-term"], "3");
-    let crc = format!("{:08x}", crc32c::crc32c(&body));
+    let crc = format!("{:08x}", checksum::crc32c(&body));
     assert_eq!(headers["x-quartet-crc32c"].to_str().unwrap(), crc);
     let etag = headers["etag"].to_str().unwrap().to_owned();
     assert_eq!(etag, format!("\"7-3-{crc}\""));

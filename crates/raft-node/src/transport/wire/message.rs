@@ -83,7 +83,7 @@ fn encode_entry(entry: &Entry) -> schema::Entry {
         index: entry.index.0,
         kind: u32::from(entry.kind as u8),
         payload: entry.payload.clone(),
-        crc: crc32c::crc32c(&entry.payload),
+        crc: checksum::crc32c(&entry.payload),
     }
 }
 
@@ -212,7 +212,7 @@ fn decode_append(
     for entry in append.entries {
         let term = Term(entry.term);
         let index = Index(entry.index);
-        if crc32c::crc32c(&entry.payload) != entry.crc {
+        if checksum::crc32c(&entry.payload) != entry.crc {
             return Err(DecodeError::Entry { group, term, index });
         }
         let kind = u8::try_from(entry.kind).ok().and_then(EntryKind::from_number);

@@ -132,7 +132,7 @@ fn encode_body(body: &schema::Frame, bytes: &mut BytesMut) {
     let crc_at = bytes.len();
     bytes.put_u32_le(0);
     body.encode(bytes).expect("a BytesMut grows as needed");
-    let crc = crc32c::crc32c(&bytes[crc_at + 4..]);
+    let crc = checksum::crc32c(&bytes[crc_at + 4..]);
     bytes[crc_at..crc_at + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
@@ -173,7 +173,7 @@ impl Decoder {
         }
         self.buffer.advance(HEADER);
         let body = self.buffer.split_to(len).freeze();
-        if crc32c::crc32c(&body) != u32::from_le_bytes([c0, c1, c2, c3]) {
+        if checksum::crc32c(&body) != u32::from_le_bytes([c0, c1, c2, c3]) {
             return Err(DecodeError::Frame);
         }
         decode(body).map(Some)

@@ -28,7 +28,7 @@ fn decode_one(bytes: &[u8]) -> Result<Option<Received>, DecodeError> {
 fn framed(body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     bytes.extend((body.len() as u32).to_le_bytes());
-    bytes.extend(crc32c::crc32c(body).to_le_bytes());
+    bytes.extend(checksum::crc32c(body).to_le_bytes());
     bytes.extend(body);
     bytes
 }
@@ -222,7 +222,7 @@ fn corrupt_entry_error_names_its_position() {
         term: 3,
         index: 7,
         payload: Bytes::from_static(b"abc"),
-        crc: crc32c::crc32c(b"abd"),
+        crc: checksum::crc32c(b"abd"),
         ..schema::Entry::default()
     };
     let append = schema::Append { entries: vec![entry], ..schema::Append::default() };

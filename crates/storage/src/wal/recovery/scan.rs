@@ -266,7 +266,7 @@ pub(crate) fn read_batch(source: &mut impl Source, salt: u32, from: u64) -> io::
             if chained != trailer.chain || end - from != u64::from(trailer.bytes) {
                 return Ok(BatchRead::Broken { at, end });
             }
-            if crc32c::crc32c(payload) != header.payload_crc {
+            if checksum::crc32c(payload) != header.payload_crc {
                 corruption.push(CorruptRecord { at, end, affects: Affected::NoGroup });
             }
             let batch = Batch { records, trailer, end };
@@ -281,7 +281,7 @@ pub(crate) fn read_batch(source: &mut impl Source, salt: u32, from: u64) -> io::
         if payload.len() < header.len as usize {
             return Ok(BatchRead::Broken { at, end });
         }
-        if crc32c::crc32c(payload) == header.payload_crc {
+        if checksum::crc32c(payload) == header.payload_crc {
             let keep = if header.kind == Kind::Entry { &[] } else { payload };
             records.push(ScannedRecord { header, at, payload: keep.to_vec() });
         } else {

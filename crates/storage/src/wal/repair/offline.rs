@@ -205,7 +205,7 @@ impl OfflineGroup {
         let Some(record) = self.records.get(&index) else { return Ok(None) };
         let mut payload = vec![0; record.len as usize];
         record.file.read_at(&mut payload, record.at + RECORD_HEADER as u64)?;
-        if record.is_intact && crc32c::crc32c(&payload) != record.crc {
+        if record.is_intact && checksum::crc32c(&payload) != record.crc {
             let text =
                 "two reads of the log differ; copy the directory to a healthy disk and retry";
             return Err(io::Error::other(text));

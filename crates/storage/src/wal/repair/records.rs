@@ -59,7 +59,7 @@ impl Records {
     pub(crate) fn payload(&mut self, header: &RecordHeader, at: u64) -> io::Result<Option<&[u8]>> {
         let bytes = self.source.get(at + RECORD_HEADER as u64, header.len as usize)?;
         let is_complete = bytes.len() == header.len as usize;
-        Ok((is_complete && crc32c::crc32c(bytes) == header.payload_crc).then_some(bytes))
+        Ok((is_complete && checksum::crc32c(bytes) == header.payload_crc).then_some(bytes))
     }
 }
 

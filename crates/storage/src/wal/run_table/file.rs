@@ -70,7 +70,7 @@ pub(crate) fn read(
     let mut copies = TableCopies { contents: None, damaged: Vec::new() };
     for name in table_names(table.number) {
         let bytes = read_copy(file_system, &dir.join(&name))?;
-        let intact = bytes.filter(|bytes| crc32c::crc32c(bytes) == table.crc);
+        let intact = bytes.filter(|bytes| checksum::crc32c(bytes) == table.crc);
         match intact.and_then(|bytes| decode(&bytes, table.number)) {
             Some(contents) => copies.contents = Some(contents),
             None => copies.damaged.push(name),

@@ -107,7 +107,7 @@ impl Log {
         // A job that fails may leave one copy behind.
         self.housekeeping.tables.on_disk.insert(number);
         let bytes = encode(number, &contents);
-        let crc = crc32c::crc32c(&bytes);
+        let crc = checksum::crc32c(&bytes);
         let recorded_segments = segments.len() as u64;
         let table =
             RunTable { number, crc, bytes: bytes.len() as u64, recorded_segments, segments };

@@ -45,7 +45,7 @@ impl Record {
         let bytes = postcard::to_stdvec(self).map_err(io::Error::other)?;
         let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         output.write_all(&len.to_le_bytes())?;
-        output.write_all(&crc32c::crc32c(&bytes).to_le_bytes())?;
+        output.write_all(&checksum::crc32c(&bytes).to_le_bytes())?;
         output.write_all(&bytes)
     }
 }
@@ -191,7 +191,7 @@ impl<R: BufRead> Reader<R> {
         }
         let mut bytes = vec![0; len];
         self.read(&mut bytes)?;
-        if crc32c::crc32c(&bytes) != u32::from_le_bytes(crc) {
+        if checksum::crc32c(&bytes) != u32::from_le_bytes(crc) {
             return Err(FormatError::Corrupt("record checksum mismatch"));
         }
         postcard::from_bytes(&bytes).map_err(|_| FormatError::Corrupt("invalid record"))
