@@ -105,7 +105,7 @@ pub struct ExchangeSpec {
     pub internal: bool,
     /// Receives the messages that match no binding. It need not exist.
     pub alternate: Option<Name>,
-    /// Stored for the user. Only `x-delayed-type` has an effect.
+    /// Stored for the user. Only `x-delayed-type` and `rjms_version` have an effect.
     pub arguments: Arguments,
 }
 

@@ -24,6 +24,7 @@ mod binding;
 mod command;
 mod exchange;
 mod index;
+mod jms_sessions;
 mod route;
 mod selector;
 mod table;

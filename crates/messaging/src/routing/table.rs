@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::binding::check_key;
 use super::exchange::Matching;
 use super::index::BindingIndex;
+use super::jms_sessions::RETAINED_SESSIONS;
 use super::{BUILT_IN_EXCHANGES, Binding, Deletion, Destination, Exchange, ExchangeSpec};
 use super::{Forward, RoutingError};
 use crate::changed::Changed;
@@ -197,7 +198,8 @@ impl RoutingTable {
         Ok(Changed::Deleted)
     }
 
-    /// Adds a binding. The caller has checked that a destination queue or topic exists.
+    /// Adds a binding, and removes those of earlier JMS sessions that it supersedes. The caller has
+    /// checked that a destination queue or topic exists.
     pub(crate) fn bind(&mut self, binding: &Binding) -> Result<Changed, RoutingError> {
         let matching = self.matching_of(&binding.source)?;
         if let Destination::Exchange(destination) = &binding.destination {
@@ -212,6 +214,12 @@ impl RoutingTable {
         }
         self.check_capacity(binding.size(matching))?;
         self.insert_binding(matching, Arc::new(binding.clone()));
+        let is_half_full = self.exchanges.len() > MAX_EXCHANGES / 2
+            || self.binding_count > MAX_BINDINGS / 2
+            || self.bytes > MAX_ROUTING_BYTES / 2;
+        let retained = if is_half_full { 0 } else { RETAINED_SESSIONS };
+        let superseded = self.superseded_bindings(binding, retained);
+        self.remove_with_unused_sources(superseded);
         Ok(Changed::Created)
     }
 

@@ -56,6 +56,35 @@ async fn subscriber_gets_messages_for_which_its_selector_is_true() {
 }
 
 #[tokio::test]
+async fn new_sessions_of_durable_subscriber_remove_oldest_exchange_and_lose_no_message() {
+    const SESSIONS: u8 = 20;
+    let broker = Broker::start().await;
+    let mut client = broker.connect().await;
+    client.declare(durable("audit")).await;
+    client.call(ConfirmSelect::default()).await;
+    let properties = with_headers(FieldTable::new());
+    for number in 0..SESSIONS {
+        let session = format!("session-{number}");
+        let arguments = FieldTable::new().with("rjms_version", "3.5.0");
+        let declare = exchange(&session, "x-jms-topic");
+        client.call(ExchangeDeclare { auto_delete: true, arguments, ..declare }).await;
+        let input = ExchangeBind {
+            source: "amq.topic".into(),
+            destination: session.clone(),
+            routing_key: "orders".into(),
+            ..ExchangeBind::default()
+        };
+        client.call(input).await;
+        client.call(QueueBind { exchange: session, ..selecting("audit", "orders", "true.") }).await;
+        client.publish(route("amq.topic", "orders"), &properties, &[number]).await;
+        assert_eq!(client.confirms([u64::from(number) + 1]).await, [true]);
+    }
+    assert_eq!(client.ready("audit").await, u32::from(SESSIONS));
+    let directory = broker.get("/v1/exchanges").await.to_string();
+    assert_eq!(directory.matches(r#""name":"session-"#).count(), 17, "{directory}");
+}
+
+#[tokio::test]
 async fn transacted_consumer_gets_whole_group_in_order_also_after_rollback() {
     let broker = Broker::start().await;
     publish_group(&broker).await;
