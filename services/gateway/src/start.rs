@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use utoipa::OpenApi as _;
 
 use crate::access_log::AccessLog;
-use crate::acme::{Acme, Environment};
+use crate::acme::{Acme, Environment, Secrets};
 use crate::availability::Availability;
 use crate::call::mirror::Mirrors;
 use crate::config::{Settings, trust};
@@ -240,6 +240,7 @@ fn start_async_calls(rpc: &Rpc, context: &Context<Settings>) -> Result<AsyncCall
     let config = &context.config;
     let vault = Vault {
         service_token: context.token_file("service_token_file", &config.service_token_file)?,
+        sealing_keys: watch_sealing_keys(context)?,
         authenticates: !config.auth.tokens_file.is_empty(),
     };
     let webhooks = webhook_client(context)?;
@@ -253,6 +254,24 @@ fn start_async_calls(rpc: &Rpc, context: &Context<Settings>) -> Result<AsyncCall
     };
     context.tasks.spawn_until("consume_async_calls", context.draining.clone(), worker.run());
     Ok(async_calls)
+}
+
+/// Reads and reloads `acme.sealing_key_file`, if it is set.
+fn watch_sealing_keys(
+    context: &Context<Settings>,
+) -> Result<Option<Arc<ArcSwap<Secrets>>>, StartError> {
+    let file = context.config.acme.sealing_key_file.clone();
+    if file.is_empty() {
+        return Ok(None);
+    }
+    let keys = Arc::new(ArcSwap::from_pointee(Secrets::read(&file).map_err(StartError::new)?));
+    let watched = Arc::clone(&keys);
+    context.file_watcher().watch_fn("acme.sealing_key_file", move || {
+        let current = Arc::new(Secrets::read(&file)?);
+        let previous = watched.swap(Arc::clone(&current));
+        Ok(current != previous)
+    });
+    Ok(Some(keys))
 }
 
 /// Watches a key prefix in the coordinator, if one is configured.

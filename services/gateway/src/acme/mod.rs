@@ -36,6 +36,7 @@ use tokio::sync::watch;
 use self::host::{HostHandle, HostTask};
 use self::issuer::Issuer;
 pub(crate) use self::issuer::{Certificates, Environment};
+pub(crate) use self::secrets::Secrets;
 pub(crate) use self::settings::{AcmeSettings, check_host};
 pub(crate) use self::status::HostStatus;
 use self::store::Store;

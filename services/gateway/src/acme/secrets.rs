@@ -8,7 +8,7 @@ const MIN_SECRET_CHARS: usize = 22;
 
 /// A list of at least one secret.
 #[derive(PartialEq, Eq)]
-pub(super) struct Secrets(Vec<String>);
+pub(crate) struct Secrets(Vec<String>);
 
 impl Secrets {
     /// Returns the empty secret, for records in the data directory. Only their file permissions
@@ -17,7 +17,7 @@ impl Secrets {
         Self(vec![String::new()])
     }
 
-    pub(super) fn read(file: &str) -> Result<Self, String> {
+    pub(crate) fn read(file: &str) -> Result<Self, String> {
         let text = chassis::config::read_text(file)
             .map_err(|error| format!("acme.sealing_key_file: cannot read {file}: {error}"))?;
         Self::parse(&text).ok_or_else(|| {
@@ -28,7 +28,7 @@ impl Secrets {
         })
     }
 
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut secrets = Vec::new();
         for line in text.lines().map(str::trim) {
             if line.is_empty() || line.starts_with('#') {
@@ -48,11 +48,11 @@ impl Secrets {
     }
 
     /// Encrypts `plaintext` and binds it to `name`.
-    pub(super) fn seal(&self, name: &str, plaintext: &[u8]) -> Option<String> {
+    pub(crate) fn seal(&self, name: &str, plaintext: &[u8]) -> Option<String> {
         CIPHER.seal(self.0[0].as_bytes(), name.as_bytes(), plaintext)
     }
 
-    pub(super) fn open(&self, name: &str, sealed: &str) -> Option<Vec<u8>> {
+    pub(crate) fn open(&self, name: &str, sealed: &str) -> Option<Vec<u8>> {
         open_with(&self.0, name, sealed)
     }
 

@@ -21,7 +21,8 @@ pub(crate) struct AcmeSettings {
     /// PEM file with additional CA certificates for connections to the directory.
     pub ca_file: String,
     /// File with the secrets that encrypt private keys in the coordinator, one per line. Empty: each
-    /// gateway orders its own certificates and keeps them in its data directory.
+    /// gateway orders its own certificates and keeps them in its data directory. The secrets also
+    /// encrypt the credentials of asynchronous calls.
     pub sealing_key_file: String,
 }
 

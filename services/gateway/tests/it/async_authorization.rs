@@ -2,14 +2,14 @@
 
 use std::sync::Mutex;
 
-use chassis::testing::{Running, token_entry};
+use chassis::testing::{Options, Running, token_entry};
 use gateway::Config;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::eventually;
 
 use crate::async_calls::Queues;
-use crate::support::{Backend, Reply, gateway_with, http};
+use crate::support::{Backend, Reply, config, http, start_with};
 
 /// A gateway with a service token, and a replica that returns the credentials of each request.
 struct Fixture {
@@ -21,6 +21,14 @@ struct Fixture {
 
 impl Fixture {
     async fn start(tokens: &[String]) -> Self {
+        Self::start_with_secrets(tokens, "service", None).await
+    }
+
+    async fn start_with_secrets(
+        tokens: &[String],
+        service_token: &str,
+        sealing_keys: Option<&str>,
+    ) -> Self {
         let queues = Mutex::new(Queues::default());
         let broker = Backend::start(move |received| queues.lock().unwrap().respond(received)).await;
         let replica = Backend::start(|received| {
@@ -35,16 +43,20 @@ impl Fixture {
             std::fs::write(dir.path().join(name), text).unwrap();
             dir.path().join(name).to_str().unwrap().to_owned()
         };
-        let gateway = gateway_with(&[&broker], |config| {
-            let mut upstream = config.upstreams["broker"].clone();
-            upstream.endpoints = vec![replica.url.clone()];
-            config.upstreams.insert("replica".to_owned(), upstream);
-            config.service_token_file = write("service.token", "service");
-            if !tokens.is_empty() {
-                config.auth.tokens_file = write("tokens.toml", &tokens.concat());
-            }
-        })
-        .await;
+        let mut config = config(&[&broker]);
+        let mut upstream = config.upstreams["broker"].clone();
+        upstream.endpoints = vec![replica.url.clone()];
+        config.upstreams.insert("replica".to_owned(), upstream);
+        config.service_token_file = write("service.token", service_token);
+        if !tokens.is_empty() {
+            config.auth.tokens_file = write("tokens.toml", &tokens.concat());
+        }
+        let mut options = Options::of::<Config>();
+        if let Some(keys) = sealing_keys {
+            let settings = json!({ "acme": { "sealing_key_file": write("sealing.key", keys) } });
+            options.extensions = options.extensions.with_service(&settings);
+        }
+        let gateway = start_with(config, options).await;
         Self { gateway, broker, replica, _dir: dir }
     }
 
@@ -129,6 +141,25 @@ async fn forged_or_modified_call_fails_without_reaching_service() {
     assert!(
         fixture.replica.received().iter().all(|request| !request.request_line().contains("salary"))
     );
+}
+
+#[tokio::test]
+async fn call_queued_before_rotation_runs_on_gateway_that_starts_after_it() {
+    let [old_key, new_key] = ["a", "b"].map(|letter| letter.repeat(43));
+    let before = Fixture::start_with_secrets(&tokens(), "old", Some(&old_key)).await;
+    let id = before.submit("qt_ann").await;
+    let received = before.broker.received();
+    let owner = received.iter().find_map(|request| request.header("x-attr-owner").pop()).unwrap();
+
+    let keys = format!("{new_key}\n{old_key}\n");
+    let after = Fixture::start_with_secrets(&tokens(), "new", Some(&keys)).await;
+    // The first call creates the queues and wakes the worker.
+    after.result(&after.submit("qt_bob").await, "qt_bob").await;
+    let send = http().post(format!("{}/v1/queues/quartet.rpc/messages", after.broker.url));
+    let send = send.header("x-dedup-id", &id).header("x-correlation-id", &id);
+    let send = send.header("x-attr-owner", owner).json(&before.stored());
+    assert_eq!(send.send().await.unwrap().status(), 200);
+    assert_eq!(after.result(&id, "qt_ann").await["data"]["value"], "seen:Bearer-qt_ann");
 }
 
 #[tokio::test]

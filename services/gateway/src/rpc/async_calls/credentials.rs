@@ -2,12 +2,16 @@
 //!
 //! A call runs with its caller's own `Authorization` header, so the service authorizes it exactly
 //! as it would the synchronous call. The gateway's service token only gives access to the queues.
+//!
+//! The header is sealed with the service token, which every release can open. A restart forgets the
+//! previous tokens, so a second copy is sealed with the sealing key, whose file keeps its predecessor.
 
 use std::sync::Arc;
 
 use api::auth::Role;
 use api::broker::PeekedMessage;
 use api::problem::Code;
+use arc_swap::ArcSwap;
 use chassis::auth::Principal;
 use chassis::problem::Problem;
 use client::credentials::TokenFile;
@@ -15,6 +19,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 
 use super::{OWNER, StoredCall, digest};
+use crate::acme::Secrets;
 use crate::seal::Cipher;
 
 const CIPHER: Cipher = Cipher { context: b"quartet asynchronous call v1" };
@@ -65,6 +70,8 @@ impl Requester {
 pub(crate) struct Vault {
     /// Without a service token there is no secret, and calls carry no credentials.
     pub(crate) service_token: Option<Arc<TokenFile>>,
+    /// The secrets of `acme.sealing_key_file`, if it is set.
+    pub(crate) sealing_keys: Option<Arc<ArcSwap<Secrets>>>,
     /// True if the gateway has a tokens file.
     pub(crate) authenticates: bool,
 }
@@ -90,10 +97,15 @@ impl Vault {
             return Err(Problem::new(Code::InvalidRequest, detail));
         };
         let plaintext = requester.authorization.as_ref().map_or(&b""[..], HeaderValue::as_bytes);
-        let sealed = CIPHER.seal(secret.as_bytes(), &binding(stored, owner), plaintext);
+        let binding = binding(stored, owner);
+        let sealed = CIPHER.seal(secret.as_bytes(), binding.as_bytes(), plaintext);
         let failed = || Problem::new(Code::Internal, "cannot encrypt the credentials of the call");
         stored.credentials = Some(sealed.ok_or_else(failed)?);
         stored.key_check = CIPHER.seal(secret.as_bytes(), KEY_CHECK, b"");
+        if let Some(keys) = &self.sealing_keys {
+            let copy = keys.load().seal(&binding, plaintext);
+            stored.credentials_copy = Some(copy.ok_or_else(failed)?);
+        }
         if requester.caller.may_all(Role::Write).is_err() {
             // An older gateway would run the call with its service token. It finds no method instead.
             stored.method = Some(std::mem::take(&mut stored.call.method));
@@ -125,10 +137,17 @@ impl Vault {
             _ => return Err(Unverified),
         };
         let binding = binding(stored, owner.unwrap_or_default());
-        let plaintext = open_with_any(secret, &binding, sealed).ok_or(Unverified)?;
+        let plaintext = open_with_any(secret, binding.as_bytes(), sealed)
+            .or_else(|| self.open_copy(stored, &binding))
+            .ok_or(Unverified)?;
         let mut value = HeaderValue::from_bytes(&plaintext).map_err(|_| Unverified)?;
         value.set_sensitive(true);
         Ok(Some(value).filter(|value| !value.is_empty()))
+    }
+
+    fn open_copy(&self, stored: &StoredCall, binding: &str) -> Option<Vec<u8>> {
+        let keys = self.sealing_keys.as_ref()?;
+        keys.load().open(binding, stored.credentials_copy.as_ref()?)
     }
 }
 
@@ -138,7 +157,7 @@ fn open_with_any(token: &TokenFile, binding: &[u8], sealed: &str) -> Option<Vec<
 }
 
 /// The associated data of a call: everything that decides what runs and where the result goes.
-fn binding(stored: &StoredCall, owner: &str) -> Vec<u8> {
+fn binding(stored: &StoredCall, owner: &str) -> String {
     let call = &stored.call;
     let parts: [&str; 7] = [
         &stored.id,
@@ -149,7 +168,7 @@ fn binding(stored: &StoredCall, owner: &str) -> Vec<u8> {
         call.callback.as_deref().unwrap_or_default(),
         stored.secret.as_deref().unwrap_or_default(),
     ];
-    digest(&parts).into_bytes()
+    digest(&parts)
 }
 
 #[cfg(test)]
@@ -167,7 +186,8 @@ mod tests {
             let mut stored: StoredCall = serde_json::from_str(json).unwrap();
             let secret = HeaderValue::from_static(secret);
             let token = TokenFile::new(secret.clone(), move || Ok(secret.clone()));
-            let vault = Vault { service_token: Some(token), authenticates: true };
+            let vault =
+                Vault { service_token: Some(token), sealing_keys: None, authenticates: true };
             assert_eq!(vault.lacks_key(&stored), authorization.is_none());
             let opened = vault.open(&mut stored, Some("owner")).ok().flatten();
             assert_eq!(opened, authorization.map(HeaderValue::from_static));
@@ -180,17 +200,46 @@ mod tests {
         let stored_with = |secret: &HeaderValue| {
             let json = r#"{"id":"1","key":"k","call":{"method":"echo"}}"#;
             let mut stored: StoredCall = serde_json::from_str(json).unwrap();
-            stored.credentials = CIPHER.seal(secret.as_bytes(), &binding(&stored, ""), b"user");
+            stored.credentials =
+                CIPHER.seal(secret.as_bytes(), binding(&stored, "").as_bytes(), b"user");
             stored.key_check = CIPHER.seal(secret.as_bytes(), KEY_CHECK, b"");
             stored
         };
         let calls = [stored_with(&old), stored_with(&new)];
         let token = TokenFile::new(old, move || Ok(new.clone()));
-        let vault = Vault { service_token: Some(Arc::clone(&token)), authenticates: true };
+        let vault = Vault {
+            service_token: Some(Arc::clone(&token)),
+            sealing_keys: None,
+            authenticates: true,
+        };
         assert_eq!(calls.each_ref().map(|stored| vault.lacks_key(stored)), [false, true]);
         assert!(token.reload(&[]).unwrap());
         for mut stored in calls {
             assert_eq!(vault.open(&mut stored, None).ok().flatten().as_ref(), Some(&user));
+        }
+    }
+
+    #[test]
+    fn copy_opens_only_with_its_sealing_key_and_unmodified_call() {
+        let [old, new] = ["a", "b"].map(|letter| letter.repeat(22));
+        let both = format!("{new}\n{old}");
+        for (keys, method, opens) in
+            [(&both, "echo", true), (&new, "echo", false), (&both, "kv.get", false)]
+        {
+            let json = r#"{"id":"1","key":"k","call":{"method":"echo"}}"#;
+            let mut stored: StoredCall = serde_json::from_str(json).unwrap();
+            let binding = binding(&stored, "");
+            stored.credentials = CIPHER.seal(b"forgotten", binding.as_bytes(), b"user");
+            stored.credentials_copy = Secrets::parse(&old).unwrap().seal(&binding, b"user");
+            stored.call.method = method.to_owned();
+            let token = HeaderValue::from_static("new");
+            let vault = Vault {
+                service_token: Some(TokenFile::new(token.clone(), move || Ok(token.clone()))),
+                sealing_keys: Some(Arc::new(ArcSwap::from_pointee(Secrets::parse(keys).unwrap()))),
+                authenticates: true,
+            };
+            let expected = opens.then_some(HeaderValue::from_static("user"));
+            assert_eq!(vault.open(&mut stored, None).ok().flatten(), expected, "{method}");
         }
     }
 }

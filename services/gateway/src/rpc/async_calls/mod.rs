@@ -81,7 +81,10 @@ struct StoredCall {
     /// The caller's sealed `Authorization` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     credentials: Option<String>,
-    /// An empty value that is sealed with the same service token. It distinguishes another token from
+    /// The same header, sealed with the sealing key instead of the service token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    credentials_copy: Option<String>,
+    /// An empty value that is sealed with the service token. It distinguishes another token from
     /// an altered call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_check: Option<String>,
@@ -188,6 +191,7 @@ impl AsyncCalls {
             secret: client_secret.or_else(|| generated_secret.clone()),
             call,
             credentials: None,
+            credentials_copy: None,
             key_check: None,
             method: None,
             is_public: self.rpc.gateway.audience == Audience::Public,
