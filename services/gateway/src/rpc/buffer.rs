@@ -87,6 +87,15 @@ mod tests {
     use crate::message::body::full;
 
     #[tokio::test]
+    async fn largest_amqp_message_fits_in_base64_and_larger_response_is_rejected() {
+        let buffer =
+            |len| buffer_response("broker", Response::new(full(vec![b'A'; len])), Access::Read);
+        let message_len = (10 << 20) / 3 * 4 + (256 << 10);
+        assert_eq!(buffer(message_len).await.unwrap().1.len(), message_len);
+        assert_eq!(buffer(MAX_RESPONSE_BYTES + 1).await.unwrap_err().code(), Code::BadGateway);
+    }
+
+    #[tokio::test]
     async fn responses_beyond_total_fail_reads_first_and_leave_writes_indeterminate() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = crate::Config::default();

@@ -41,7 +41,9 @@ use self::schema::Schemas;
 use self::template::Template;
 
 /// Maximum size of a method's response, which is buffered to wrap it in the envelope.
-pub(crate) const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
+///
+/// It fits a full page of the broker, or one AMQP message of 10 MiB, in base64.
+pub(crate) const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 /// Number of characters of an unknown method name that an error quotes.
 const NAME_MAX_BYTES: usize = api::gateway::MAX_NAME_BYTES;
 

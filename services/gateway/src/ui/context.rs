@@ -242,7 +242,12 @@ impl NodeReader<'_> {
 fn problem(service: &str, error: &client::Error) -> Problem {
     match (error.status, error.body()) {
         (Some(status), Some(body)) => error_response(service, status, body),
-        _ => Problem::new(Code::Unavailable, format!("cannot read from `{service}`: {error}")),
+        _ => {
+            // The client reports an oversized response with the same code as the proxy.
+            let is_invalid = error.known_code() == Some(Code::BadGateway);
+            let code = if is_invalid { Code::BadGateway } else { Code::Unavailable };
+            Problem::new(code, format!("cannot read from `{service}`: {error}"))
+        }
     }
 }
 

@@ -166,6 +166,32 @@ async fn async_call_with_idempotency_key_runs_once_and_result_can_be_polled() {
 }
 
 #[tokio::test]
+async fn result_that_broker_rejects_as_too_large_becomes_error_and_call_is_acked() {
+    let queues = Arc::new(Mutex::new(Queues::default()));
+    let shared = queues.clone();
+    let broker = Backend::start(move |received| {
+        let is_result = received.request_line().contains("/quartet.rpc.results/messages");
+        if is_result && received.body.len() > 1_000 {
+            let problem = r#"{"code":"too-large","type":"","title":"","status":413,"detail":"","trace_id":""}"#;
+            return Reply::status("413 Content Too Large", problem);
+        }
+        shared.lock().unwrap().respond(received)
+    })
+    .await;
+    let gateway = gateway(&[&broker]).await;
+    let call = json!({ "id": 7, "method": "echo", "data": "x".repeat(1_000) });
+    let request = http().post(format!("{}/v1/rpc", gateway.url)).header("prefer", "respond-async");
+    let accepted = request.json(&call).send().await.unwrap();
+    let url = format!("{}{}", gateway.url, accepted.headers()["location"].to_str().unwrap());
+    eventually("the call is acked", async || (queues.lock().unwrap().acks == 1).then_some(()))
+        .await;
+    let result: Value = http().get(url).send().await.unwrap().json().await.unwrap();
+    assert_eq!(result["id"], 7);
+    assert_eq!(result["code"], "indeterminate");
+    gateway.stop().await;
+}
+
+#[tokio::test]
 async fn idempotency_key_is_scoped_to_caller_and_method() {
     let queues = Arc::new(Mutex::new(Queues::default()));
     let shared = queues.clone();

@@ -63,6 +63,7 @@ mod ui_clients;
 mod ui_deletion;
 mod ui_health;
 mod ui_pages;
+mod ui_store;
 mod upgrades;
 mod uploads;
 mod web_server;

@@ -50,6 +50,8 @@ const OTHER_KEY_DELIVERIES: u32 = 1_200;
 const UNVERIFIED: &str = "the gateway cannot verify the caller of this call, because an older \
     gateway or one with another service token stored it; check whether it took effect, then submit \
     it with a new Idempotency-Key";
+const RESULT_TOO_LARGE: &str = "the call has run, but its result was discarded because it exceeds \
+    the broker's max_message_bytes; call the method synchronously";
 
 /// The task that consumes the call and callback queues.
 pub(crate) struct Worker {
@@ -177,9 +179,18 @@ impl AsyncCalls {
         let result = match (self.earlier_result(delivery, &id).await?, opened) {
             (Some(result), _) => result,
             (None, Ok(authorization)) => {
+                let request_id = call.id.clone();
                 let run = runner.run(call, headers(&key, authorization), clock);
                 let reply = self.with_deadline_extension(delivery, run).await;
-                self.store_result(&id, attributes, &reply).await?
+                match self.store_result(&id, attributes, &reply).await {
+                    // Without a result, the call would run again at every redelivery.
+                    Err(problem) if problem.code() == Code::TooLarge => {
+                        let problem = Problem::new(Code::Indeterminate, RESULT_TOO_LARGE);
+                        let reply = Reply::rejected(request_id, &problem, clock);
+                        self.store_result(&id, attributes, &reply).await?
+                    }
+                    outcome => outcome?,
+                }
             }
             (None, Err(Unverified)) if delivery.delivery < max_deliveries => {
                 return self.broker.release(&delivery.ack_id, UNVERIFIED_DELAY_MS).await;

@@ -195,7 +195,7 @@ async fn rewrite_with_ttl(
     let Some(item) = key.read(&replica, Consistency::Strong).await? else {
         return Err(changed_meanwhile(key));
     };
-    if matches!(Value::of(&item), Value::Paged(_)) {
+    if matches!(Value::of(&item), Value::Paged(_) | Value::Omitted) {
         let name = escaped(&key.name);
         let detail =
             format!("the dashboard cannot change the TTL of `{name}`; use EXPIRE or PERSIST");

@@ -44,7 +44,7 @@ pub(in crate::ui) async fn page(
     let request = PageRequest { cursor: &cursor, limit: PAGE_ROWS, consistency };
     let page = match value {
         Value::Paged(_) => Some(Box::pin(elements::read(&replica, &key, request)).await),
-        Value::String(_) | Value::Collection(_) => None,
+        Value::String(_) | Value::Collection(_) | Value::Omitted => None,
     };
     let readable_page = page.as_ref().and_then(|page| page.as_ref().ok());
     let main = html! {
@@ -67,6 +67,9 @@ pub(in crate::ui) async fn page(
                     @if rows.is_empty() { p.quiet { "No matching elements." } }
                     @else { (value::table("element", value::kind_of(collection), rows)) (links) }
                 }))
+            }
+            Value::Omitted => {
+                (live("value", "Value", &html! { p.quiet { "The value is too large for the dashboard." } }))
             }
             Value::Paged(_) => {
                 @if let Some(page) = readable_page { (paged_elements(&key, &cursor, page)) }

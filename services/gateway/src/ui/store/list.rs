@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::elements::{self, PageRequest};
 use super::value::{self, Value};
-use super::{PATH, SERVICE, StoreKey, forms, ttl_seconds};
+use super::{PATH, SERVICE, StoreKey, forms, read_page, ttl_seconds};
 use crate::ui::context::{NodeReader, PageContext};
 use crate::ui::format;
 use crate::ui::notation::{self, escaped, link};
@@ -45,7 +45,7 @@ pub(in crate::ui) async fn page(
         request = format!("{request}&prefix={}", prefix.url_encoded());
     }
     let replica = context.reader(SERVICE).await?;
-    let keys = replica.get::<Page>(&link(&request, &[("start", &start)])).await;
+    let keys = read_page(&replica, &link(&request, &[("start", &start)])).await;
     let content = match &keys {
         Ok(keys) => {
             let now_ms = context.dashboard.clock.unix_ms();
@@ -132,6 +132,10 @@ async fn row(
             let table = value::table(&id, value::kind_of(collection), &rows);
             (table, collection.elements().len() > PREVIEWED_ELEMENTS)
         }
+        Value::Omitted => (
+            html! { span.quiet { "Not shown, because a value on this page is too large." } },
+            false,
+        ),
         Value::Paged(_) => {
             let consistency = Consistency::Eventual;
             let request = PageRequest { cursor: "", limit: PREVIEWED_ELEMENTS, consistency };
@@ -145,11 +149,12 @@ async fn row(
         }
     };
     let size = size.as_deref().unwrap_or("–");
+    let type_name = if matches!(value, Value::Omitted) { "–" } else { value.type_name() };
     html! {
         tr data-testid="key" {
             td.key { a href=(key.page()) { (notation::name(&key.name)) } }
             td.wide { (preview) @if has_more { a href=(key.page()) { "All " (size) } } }
-            td.name { (value.type_name()) }
+            td.name { (type_name) }
             td.number { (size) }
             td.number { (format::ttl(ttl_seconds(item, now_ms))) }
             td { (forms::delete_form(caller, &key)) }

@@ -95,10 +95,21 @@ impl StoreKey {
     ) -> Result<Option<Item>, Problem> {
         let prefix = self.url_encoded();
         let path = format!("/v1/kv?limit=1&consistency={}&prefix={prefix}", consistency.as_str());
-        let page: Page = replica.get(&path).await?;
+        let page = read_page(replica, &path).await?;
         let stored = self.stored();
         let is_key = |item: &Item| percent_decode_str(&item.key).eq(stored.iter().copied());
         Ok(page.items.into_iter().find(is_key))
+    }
+}
+
+/// Reads a page of keys. It has no values if the response with them is too large, because one Redis
+/// string can have 512 MiB.
+async fn read_page(replica: &NodeReader<'_>, path: &str) -> Result<Page, Problem> {
+    match replica.get(path).await {
+        Err(problem) if problem.code() == Code::BadGateway => {
+            replica.get(&format!("{path}&keys_only=true")).await
+        }
+        result => result,
     }
 }
 

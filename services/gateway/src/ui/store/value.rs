@@ -15,6 +15,8 @@ pub(super) enum Value {
     Collection(StoredCollection),
     /// A large collection or a stream, whose item has no value.
     Paged(CollectionKind),
+    /// The value was not read, because it or another one on its page is too large.
+    Omitted,
 }
 
 /// An element of a collection, with its position.
@@ -82,6 +84,9 @@ impl Value {
         if let Some(kind) = CollectionKind::of_omitted(content_type) {
             return Self::Paged(kind);
         }
+        if item.value.is_none() && item.value_base64.is_none() {
+            return Self::Omitted;
+        }
         let bytes = decoded(item.value.as_deref(), item.value_base64.as_deref());
         match StoredCollection::decode(content_type, bytes.clone()) {
             Some(collection) => Self::Collection(collection),
@@ -94,6 +99,7 @@ impl Value {
             Self::String(_) => "string",
             Self::Collection(collection) => terms(kind_of(collection)).type_name,
             Self::Paged(kind) => terms(*kind).type_name,
+            Self::Omitted => "large value",
         }
     }
 
@@ -104,7 +110,7 @@ impl Value {
             Self::Collection(collection) => {
                 Some(length(kind_of(collection), collection.elements().len() as u64))
             }
-            Self::Paged(_) => None,
+            Self::Paged(_) | Self::Omitted => None,
         }
     }
 }
