@@ -380,8 +380,8 @@ fn runtime(info: &ServiceInfo) -> Result<Runtime, StartError> {
 fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
-        let message = panic.payload_as_str().unwrap_or("no message");
-        tracing::error!(place = location, message, "panicked");
+        let reason = panic.payload_as_str().unwrap_or("no message");
+        tracing::error!(place = location, reason, "panicked");
     }));
 }
 

@@ -36,6 +36,21 @@ async fn panic_of_essential_task_exits_process_and_names_task() {
 }
 
 #[tokio::test]
+async fn json_line_of_panic_has_one_message_and_its_reason() {
+    let mut command = command();
+    command.args(["--set", "log.format=json"]);
+    let trial = Trial::start(command).await;
+    // The process may close the connection before it responds.
+    let _ = Client::new().post(format!("{}/panic/essential", trial.url)).send().await;
+    let (_, output) = trial.end().await;
+    let line = output.lines().find(|line| line.contains(r#""place":"#)).expect(&output);
+    assert_eq!(line.matches(r#""message":"#).count(), 1, "{line}");
+    let event: serde_json::Value = serde_json::from_str(line).unwrap();
+    assert_eq!(event["message"], "panicked");
+    assert_eq!(event["reason"], "injected");
+}
+
+#[tokio::test]
 async fn panic_during_drain_gives_exit_code_1() {
     let trial = Trial::start(command()).await;
     let response = Client::new().post(format!("{}/panic/drain", trial.url)).send().await;

@@ -53,7 +53,7 @@ pub(crate) fn with_files(max: usize) -> Command {
 }
 
 impl Trial {
-    /// Starts the process and reads its address from the banner.
+    /// Starts the process and reads its address from the banner, or from the JSON line that replaces it.
     pub(crate) async fn start(mut command: Command) -> Self {
         let mut child = command.spawn().unwrap();
         let mut stderr = BufReader::new(child.stderr.take().unwrap());
@@ -64,6 +64,12 @@ impl Trial {
             assert_ne!(read.unwrap(), 0, "the process exited:\n{output}");
             if let Some(url) = output[from..].trim().strip_prefix("listen") {
                 break url.trim().to_owned();
+            }
+            let event: serde_json::Value =
+                serde_json::from_str(&output[from..]).unwrap_or_default();
+            if let Some(address) = event["listen"].as_str().filter(|_| event["message"] == "ready")
+            {
+                break format!("http://{address}");
             }
         };
         Self { url, child, stderr }
