@@ -327,7 +327,9 @@ impl ServiceSettings for Settings {
             return Err("force_bump_revision must be at most 1000000000000".into());
         }
         self.check_trust()?;
-        self.consul.validate(self.base.insecure || !self.auth.tokens_file.is_empty())
+        self.consul.validate(self.base.insecure || !self.auth.tokens_file.is_empty())?;
+        let dns_addresses = self.consul.dns_addresses()?;
+        self.base.check_own_addresses(&self.listeners(), "consul.dns_listen", &dns_addresses)
     }
 }
 
@@ -370,6 +372,28 @@ mod tests {
     #[test]
     fn defaults_are_valid() {
         assert_eq!(Settings::default().validate(), Ok(()));
+    }
+
+    #[test]
+    fn dns_port_must_differ_from_other_listeners() {
+        let validate = |dns_listen: &[&str]| {
+            let mut settings = Settings::default();
+            settings.consul.listen = vec!["127.0.0.1:8500".to_owned()];
+            settings.consul.dns_services = vec!["*".to_owned()];
+            settings.consul.dns_listen = dns_listen.iter().map(ToString::to_string).collect();
+            settings.validate()
+        };
+        for (dns_listen, other_key) in [
+            (&["127.0.0.1:2379"][..], "listen"),
+            (&["0.0.0.0:2380"], "peer_listen"),
+            (&["127.0.0.1:8500"], "consul.listen"),
+            (&["127.0.0.1:8600", "0.0.0.0:8600"], "consul.dns_listen"),
+        ] {
+            let error = validate(dns_listen).unwrap_err();
+            assert!(error.starts_with(other_key) && error.contains("overlap"), "{error}");
+        }
+        assert_eq!(validate(&["127.0.0.2:8500", "0.0.0.0:8600", "[::]:8600"]), Ok(()));
+        assert_eq!(validate(&["127.0.0.1:0", "127.0.0.1:0"]), Ok(()));
     }
 
     #[test]

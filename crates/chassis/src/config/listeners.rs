@@ -98,6 +98,44 @@ impl BaseSettings {
         let endpoints = endpoints(self, false, own).unwrap_or_default();
         endpoints.iter().filter_map(Endpoint::client_listener).collect()
     }
+
+    /// Checks the `addresses` of the setting `key`, which the service binds itself, against each other
+    /// and against all listeners.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub fn check_own_addresses(
+        &self,
+        own: &[Listener],
+        key: &'static str,
+        addresses: &[SocketAddr],
+    ) -> Result<(), String> {
+        let endpoints = endpoints(self, false, own)?;
+        let mut taken: Vec<_> =
+            endpoints.iter().map(|endpoint| (endpoint.key, endpoint.address)).collect();
+        for &address in addresses {
+            if let Some((other_key, other)) =
+                taken.iter().find(|(_, other)| addresses_overlap(*other, address))
+            {
+                return Err(format!(
+                    "{other_key} = {other} and {key} = {address} overlap; use different ports"
+                ));
+            }
+            taken.push((key, address));
+        }
+        Ok(())
+    }
+}
+
+/// Returns true if a node cannot listen on both addresses.
+pub(crate) fn addresses_overlap(first: SocketAddr, second: SocketAddr) -> bool {
+    if first.port() != second.port() || first.port() == 0 {
+        return false;
+    }
+    let first_ip = first.ip().to_canonical();
+    let second_ip = second.ip().to_canonical();
+    let is_wildcard = first_ip.is_unspecified() || second_ip.is_unspecified();
+    first == second || (is_wildcard && first_ip.is_ipv4() == second_ip.is_ipv4())
 }
 
 impl Endpoint {

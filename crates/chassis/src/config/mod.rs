@@ -58,7 +58,7 @@ pub use ineffective::IneffectiveSetting;
 pub(crate) use ineffective::setting_warnings;
 pub(crate) use info::ServiceInfo;
 pub use listeners::Listener;
-pub(crate) use listeners::{Endpoint, Purpose};
+pub(crate) use listeners::{Endpoint, Purpose, addresses_overlap};
 pub(crate) use load::{Loaded, Sources, load, variable_warnings};
 pub use member_list::MemberList;
 pub use named_listeners::{NamedListeners, ProtocolListener};

@@ -14,7 +14,7 @@ use tokio::net::TcpSocket;
 
 use crate::auth::Authenticator;
 use crate::clock::Clock;
-use crate::config::{Endpoint, Purpose, ServiceInfo};
+use crate::config::{Endpoint, Purpose, ServiceInfo, addresses_overlap};
 use crate::context::Members;
 use crate::listen::ServerTls;
 use crate::rate_limit::Policy;
@@ -88,11 +88,7 @@ fn is_missing(error: &(dyn Error + 'static)) -> bool {
 }
 
 fn check_overlap(first: &Endpoint, second: &Endpoint) -> Result<(), StartError> {
-    let first_ip = first.address.ip().to_canonical();
-    let second_ip = second.address.ip().to_canonical();
-    let is_wildcard = first_ip.is_unspecified() || second_ip.is_unspecified();
-    let is_same_port = first.address.port() == second.address.port() && first.address.port() != 0;
-    if is_same_port && is_wildcard && first_ip.is_ipv4() == second_ip.is_ipv4() {
+    if addresses_overlap(first.address, second.address) {
         return Err(StartError::new(format!(
             "{} = {} and {} = {} overlap; use different ports",
             first.key, first.address, second.key, second.address
