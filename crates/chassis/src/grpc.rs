@@ -10,6 +10,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
+use crate::header_lookup::find_header;
 use crate::limit_overrides::is_grpc;
 
 /// The content type of requests and responses.
@@ -50,7 +51,8 @@ const UNKNOWN: u8 = 2;
 /// Returns the status in headers or trailers. As in gRPC's clients, an invalid one is `UNKNOWN`.
 #[must_use]
 pub fn status(headers: &HeaderMap) -> Option<u8> {
-    let number = headers.get(STATUS)?.to_str().ok().and_then(|text| text.parse().ok());
+    let value = find_header(headers, "grpc-status")?;
+    let number = value.to_str().ok().and_then(|text| text.parse().ok());
     Some(number.filter(|number| usize::from(*number) < STATUS_NAMES.len()).unwrap_or(UNKNOWN))
 }
 

@@ -172,13 +172,26 @@ pub(crate) fn accepts_trailers(headers: &HeaderMap) -> bool {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Downstream {
     /// The peer address of the connection.
-    pub address: Option<IpAddr>,
+    pub address: Option<PeerAddress>,
     /// The requested host.
     pub host: Option<HeaderValue>,
     /// The connection uses TLS.
     pub is_secure: bool,
     /// The peer is a trusted proxy.
     pub is_proxy: bool,
+}
+
+/// An address with its text, which `X-Forwarded-For` and `X-Real-IP` usually share.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerAddress {
+    ip: IpAddr,
+    value: HeaderValue,
+}
+
+impl PeerAddress {
+    pub(crate) fn new(ip: IpAddr) -> Self {
+        Self { ip, value: address_value(ip) }
+    }
 }
 
 /// This gateway's pseudonym in the `Via` header, used for loop detection.
@@ -248,8 +261,8 @@ pub(crate) fn to_upstream(
         remove_all(headers, is_gateway_managed)
     }
     // Any remaining `X-Forwarded-*` header comes from a trusted proxy and takes precedence.
-    if let Some(address) = client.address {
-        append_forwarded_for(headers, address_value(address));
+    if let Some(address) = &client.address {
+        append_forwarded_for(headers, address.value.clone());
     }
     if let Some(host) = &client.host {
         headers.entry(X_FORWARDED_HOST).or_insert_with(|| host.clone());
@@ -260,9 +273,18 @@ pub(crate) fn to_upstream(
 }
 
 /// Adds `X-Real-IP` and `X-Forwarded-Port` to the result of [`to_upstream`].
-pub(crate) fn add_client_and_port(headers: &mut HeaderMap, client: Option<IpAddr>) {
+pub(crate) fn add_client_and_port(
+    headers: &mut HeaderMap,
+    client: Option<IpAddr>,
+    downstream: &Downstream,
+) {
     if let Some(client) = client {
-        headers.insert(X_REAL_IP, address_value(client.to_canonical()));
+        let client = client.to_canonical();
+        let value = match &downstream.address {
+            Some(peer) if peer.ip == client => peer.value.clone(),
+            _ => address_value(client),
+        };
+        headers.insert(X_REAL_IP, value);
     }
     if let Some(port) = missing_port(headers) {
         headers.insert(X_FORWARDED_PORT, port);
@@ -388,6 +410,24 @@ mod tests {
         assert_eq!(map.remove(VIA).unwrap(), "1.1 gw.00000001");
     }
 
+    fn peer(address: &str) -> PeerAddress {
+        PeerAddress::new(address.parse().unwrap())
+    }
+
+    #[test]
+    fn real_ip_is_canonical_address_of_client_behind_any_peer() {
+        for (address, client) in [
+            ("192.0.2.1", "192.0.2.1"),
+            ("10.0.0.7", "192.0.2.1"),
+            ("::ffff:192.0.2.1", "::ffff:192.0.2.1"),
+        ] {
+            let downstream = Downstream { address: Some(peer(address)), ..Downstream::default() };
+            let mut map = HeaderMap::new();
+            add_client_and_port(&mut map, client.parse().ok(), &downstream);
+            assert_eq!(map.remove(X_REAL_IP).unwrap(), "192.0.2.1", "{address}");
+        }
+    }
+
     #[test]
     fn address_value_equals_standard_form_for_every_octet() {
         for octet in 0..=u8::MAX {
@@ -401,7 +441,7 @@ mod tests {
     fn forwarded_port_follows_proxy_then_last_host_then_scheme() {
         let port = |lines: &[(&'static str, &'static str)]| {
             let mut map = headers(lines);
-            add_client_and_port(&mut map, None);
+            add_client_and_port(&mut map, None, &Downstream::default());
             map.remove(X_FORWARDED_PORT).unwrap()
         };
         assert_eq!(port(&[("x-forwarded-host", "a:81"), ("x-forwarded-port", "82")]), "82");
@@ -455,8 +495,7 @@ mod tests {
             ("authorization", "Bearer t"),
             ("traceparent", "00-1-2-01"),
         ]);
-        let client =
-            Downstream { address: Some("192.0.2.7".parse().unwrap()), ..Downstream::default() };
+        let client = Downstream { address: Some(peer("192.0.2.7")), ..Downstream::default() };
         pass(&mut map, &client);
         assert_eq!(map["authorization"], "Bearer t");
         assert_eq!(map["traceparent"], "00-1-2-01");
@@ -483,7 +522,7 @@ mod tests {
             ("x-quartet-forwarded-by", "broker-1"),
         ]);
         let client = Downstream {
-            address: Some("2001:db8::1".parse().unwrap()),
+            address: Some(peer("2001:db8::1")),
             host: Some(HeaderValue::from_static("shop.example")),
             is_secure: true,
             is_proxy: false,
@@ -507,7 +546,7 @@ mod tests {
             ("x-forwarded-port", "443"),
             ("x-real-ip", "192.0.2.1"),
         ]);
-        let address = Some("10.0.0.7".parse().unwrap());
+        let address = Some(peer("10.0.0.7"));
         let host = Some(HeaderValue::from_static("inner.example"));
         pass(&mut map, &Downstream { address, host, is_secure: false, is_proxy: true });
         let expected = headers(&[

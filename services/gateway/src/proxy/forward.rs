@@ -17,7 +17,9 @@ use super::prefix::X_FORWARDED_PREFIX;
 use super::request_id::X_REQUEST_ID;
 use crate::call::Upgrade;
 use crate::gateway::{Gateway, OutboundRequest, PreparedCall};
-use crate::message::headers::{Downstream, add_client_and_port, to_upstream, upgrade_of};
+use crate::message::headers::{
+    Downstream, PeerAddress, add_client_and_port, to_upstream, upgrade_of,
+};
 use crate::message::request_body::RequestBody;
 use crate::message::rewrite::HeaderMutations;
 use crate::message::target::Target;
@@ -97,7 +99,7 @@ pub(super) fn prepare(
         head.headers.insert(X_FORWARDED_PREFIX, prefix);
     }
     if forwarding.client.is_some() {
-        add_client_and_port(&mut head.headers, forwarding.client);
+        add_client_and_port(&mut head.headers, forwarding.client, &client);
     }
     // The client may have named this header in `Connection`.
     if let Some(id) = forwarding.request_id {
@@ -130,7 +132,7 @@ pub(super) fn prepare(
 
 pub(super) fn downstream(gateway: &Gateway, head: &Parts, target: &Target) -> Downstream {
     Downstream {
-        address: peer(head),
+        address: peer(head).map(PeerAddress::new),
         host: target.authority.clone(),
         is_secure: chassis::is_secure(&head.extensions),
         is_proxy: gateway.shared.proxies.is_peer_trusted(head),

@@ -198,7 +198,7 @@ fn describe(head: &Parts, context: &AuthContext<'_>) -> HeaderMap {
     if let Some(host) = last_forwarded_host(&headers) {
         headers.insert(X_FORWARDED_HOST, host);
     }
-    add_client_and_port(&mut headers, context.client);
+    add_client_and_port(&mut headers, context.client, &context.downstream);
     headers
 }
 
