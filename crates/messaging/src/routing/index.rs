@@ -11,7 +11,7 @@
 //!
 //! The bindings of an `x-jms-topic` exchange are listed separately, each with its parsed selector.
 
-use std::cell::LazyCell;
+use std::cell::{Cell, LazyCell, OnceCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -37,7 +37,33 @@ pub(super) struct BindingIndex {
 pub(super) struct Subject<'a> {
     pub(super) keys: &'a [String],
     /// Decoded for the first exchange that examines them.
-    pub(super) headers: LazyCell<Arguments, &'a dyn Fn() -> Arguments>,
+    headers: LazyCell<Arguments, &'a dyn Fn() -> Arguments>,
+    longest_header_bytes: OnceCell<usize>,
+    /// The bytes that selectors may still examine. `None` once a selector has been skipped.
+    pub(super) budget: Cell<Option<u64>>,
+}
+
+impl<'a> Subject<'a> {
+    pub(super) fn new(keys: &'a [String], headers: &'a dyn Fn() -> Arguments, budget: u64) -> Self {
+        Self {
+            keys,
+            headers: LazyCell::new(headers),
+            longest_header_bytes: OnceCell::new(),
+            budget: Cell::new(Some(budget)),
+        }
+    }
+
+    /// Subtracts the cost of a selector from the budget. Returns false if the budget is too small.
+    fn charge(&self, selector: &Selector) -> bool {
+        let longest = self.longest_header_bytes.get_or_init(|| {
+            let texts = self.headers.iter().filter_map(|(_, value)| value.as_text());
+            texts.map(str::len).max().unwrap_or(0)
+        });
+        let cost = selector.cost(*longest);
+        let left = self.budget.get().and_then(|budget| budget.checked_sub(cost));
+        self.budget.set(left);
+        left.is_some()
+    }
 }
 
 impl BindingIndex {
@@ -66,6 +92,7 @@ impl BindingIndex {
     }
 
     /// Returns the destinations of the bindings whose selector is true, unless their key is `excluded`.
+    /// The result is incomplete if it exhausts the subject's budget.
     pub(super) fn select(
         &self,
         exchange: &Name,
@@ -74,7 +101,13 @@ impl BindingIndex {
     ) -> Vec<&Destination> {
         let mut destinations = Vec::new();
         for (binding, selector) in self.selectors.get(exchange).into_iter().flatten() {
-            if !excluded.contains(binding.key.as_str()) && selector.matches(&subject.headers) {
+            if excluded.contains(binding.key.as_str()) {
+                continue;
+            }
+            if !subject.charge(selector) {
+                break;
+            }
+            if selector.matches(&subject.headers) {
                 destinations.push(&binding.destination);
             }
         }

@@ -1,6 +1,5 @@
 //! Follows a message through exchanges to its queues and topics.
 
-use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use super::exchange::Matching;
@@ -21,11 +20,11 @@ pub struct Routed {
 }
 
 /// The progress of one message through the exchanges.
-struct Walk<'a> {
+struct Walk<'a, 'm> {
     table: &'a RoutingTable,
     /// The exchange to which the message was published.
     start: &'a Name,
-    subject: Subject<'a>,
+    subject: &'a Subject<'m>,
     visited: BTreeSet<&'a Name>,
 }
 
@@ -57,7 +56,30 @@ impl RoutingTable {
         keys: &[String],
         headers: &dyn Fn() -> Arguments,
     ) -> Routed {
-        let subject = Subject { keys, headers: LazyCell::new(headers) };
+        self.walk(exchange, &Subject::new(keys, headers, u64::MAX))
+    }
+
+    /// Like [`Self::route_with_delays`], but subtracts the bytes that selectors examine from `budget`.
+    /// Returns `None`, and leaves a budget of 0, if they need more.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn route_within_budget(
+        &self,
+        exchange: &Name,
+        keys: &[String],
+        headers: &dyn Fn() -> Arguments,
+        budget: &mut u64,
+    ) -> Option<Routed> {
+        let subject = Subject::new(keys, headers, *budget);
+        let routed = self.walk(exchange, &subject);
+        let left = subject.budget.get();
+        *budget = left.unwrap_or(0);
+        left.is_some().then_some(routed)
+    }
+
+    fn walk(&self, exchange: &Name, subject: &Subject<'_>) -> Routed {
         let mut walk = Walk { table: self, start: exchange, subject, visited: BTreeSet::new() };
         let mut delaying = Vec::new();
         let mut destinations = walk.follow(vec![exchange], Some(&mut delaying));
@@ -71,7 +93,7 @@ impl RoutingTable {
     }
 }
 
-impl<'a> Walk<'a> {
+impl<'a> Walk<'a, '_> {
     /// Returns the queues and topics behind the `pending` exchanges. With `delaying`, it lists the
     /// delayed exchanges there instead of entering them.
     fn follow(
@@ -81,7 +103,9 @@ impl<'a> Walk<'a> {
     ) -> BTreeSet<&'a Destination> {
         let table = self.table;
         let mut destinations = BTreeSet::new();
-        while let Some(name) = pending.pop() {
+        while self.subject.budget.get().is_some()
+            && let Some(name) = pending.pop()
+        {
             let Some(exchange) = table.find(name) else { continue };
             if exchange.spec.kind == ExchangeType::Delayed
                 && let Some(delaying) = &mut delaying
@@ -94,9 +118,9 @@ impl<'a> Walk<'a> {
             }
             let matches = match exchange.spec.matching() {
                 Ok(Matching::Selector) => {
-                    table.index.select(name, &self.subject, &self.other_topics(name))
+                    table.index.select(name, self.subject, &self.other_topics(name))
                 }
-                Ok(matching) => table.index.matches(name, matching, &self.subject),
+                Ok(matching) => table.index.matches(name, matching, self.subject),
                 Err(_) => Vec::new(),
             };
             if matches.is_empty() {
@@ -202,6 +226,29 @@ mod tests {
         };
         assert_eq!(table.route(&name("amq.fanout"), &[], &headers).len(), 100);
         assert_eq!(calls.get(), 1);
+    }
+
+    #[test]
+    fn budget_counts_header_bytes_of_each_selector_and_never_shortens_result() {
+        let mut table = RoutingTable::default();
+        table.declare(&name("session"), &ExchangeSpec::new(ExchangeType::JmsTopic), 1).unwrap();
+        for subscriber in ["a", "b", "c"] {
+            bind(&mut table, "session", queue(subscriber), "");
+        }
+        bind(&mut table, "amq.fanout", queue("d"), "");
+        let note = Value::Text("x".repeat(1_000));
+        let headers =
+            || Arguments::from_iter([("size", Value::Integer(11)), ("note", note.clone())]);
+        let count = |exchange: &str, budget: &mut u64| {
+            let routed = table.route_within_budget(&name(exchange), &[], &headers, budget);
+            routed.map(|routed| routed.destinations.len())
+        };
+        let cost = 3 * (IS_LARGE.len() as u64 + 1_000);
+        let mut budget = 2 * cost - 1;
+        assert_eq!(count("session", &mut budget), Some(3));
+        assert_eq!(count("session", &mut budget), None);
+        assert_eq!(budget, 0);
+        assert_eq!(count("amq.fanout", &mut budget), Some(1));
     }
 
     #[test]

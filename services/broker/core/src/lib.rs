@@ -63,6 +63,7 @@
 //! - `losses`: the notices about messages that were lost without an error to their publisher.
 //! - `metrics`: the messaging counters and histograms.
 //! - `time`: cluster time.
+//! - `cpu_bound`: runs a long computation without delaying other tasks.
 //!
 //! **Invariant:** a publish, send or ack succeeds only after a majority has it on disk.
 //! **Invariant:** a [move](moves) removes a message only after its destinations have stored it.
@@ -80,6 +81,7 @@ pub mod config;
 mod consumer_groups;
 pub mod consumers;
 mod coordinator;
+mod cpu_bound;
 pub mod delivery;
 pub mod direct_replies;
 pub mod directory;

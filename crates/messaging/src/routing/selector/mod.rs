@@ -26,7 +26,11 @@ const MEMORY_PER_BYTE: usize = 8;
 
 /// A parsed selector.
 #[derive(Debug)]
-pub(super) struct Selector(Expression);
+pub(super) struct Selector {
+    expression: Expression,
+    text_bytes: usize,
+    header_references: usize,
+}
 
 #[derive(Debug)]
 enum Expression {
@@ -94,7 +98,9 @@ impl Selector {
             )));
         };
         let invalid = |error| RoutingError::Invalid(format!("invalid `{ARGUMENT}`: {error}"));
-        parse::parse(text).map(Self).map_err(invalid)
+        let expression = parse::parse(text).map_err(invalid)?;
+        let header_references = expression.header_references();
+        Ok(Self { expression, text_bytes: text.len(), header_references })
     }
 
     /// Returns the approximate memory of the parsed selector of a binding.
@@ -104,7 +110,29 @@ impl Selector {
 
     /// Returns true if the selector is true, rather than false or unknown.
     pub(super) fn matches(&self, headers: &Arguments) -> bool {
-        self.0.truth(headers) == Some(true)
+        self.expression.truth(headers) == Some(true)
+    }
+
+    /// Returns the most bytes that an evaluation examines, given the length of the longest header.
+    pub(super) fn cost(&self, longest_header_bytes: usize) -> u64 {
+        self.text_bytes as u64 + self.header_references as u64 * longest_header_bytes as u64
+    }
+}
+
+impl Expression {
+    fn header_references(&self) -> usize {
+        let operands: &[Self] = match self {
+            Self::Header(_) => return 1,
+            Self::Bool(_) | Self::Integer(_) | Self::Float(_) | Self::Text(_) => return 0,
+            Self::Not(operand)
+            | Self::IsNull(operand)
+            | Self::In(operand, _)
+            | Self::Like(operand, _) => return operand.header_references(),
+            Self::And(operands) | Self::Or(operands) => operands.as_slice(),
+            Self::Compare(_, operands) | Self::Calculate(_, operands) => operands.as_slice(),
+            Self::Between(operands) => operands.as_slice(),
+        };
+        operands.iter().map(Self::header_references).sum()
     }
 }
 

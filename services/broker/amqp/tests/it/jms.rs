@@ -84,6 +84,30 @@ async fn new_sessions_of_durable_subscriber_remove_oldest_exchange_and_lose_no_m
     assert_eq!(directory.matches(r#""name":"session-"#).count(), 17, "{directory}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn selector_that_exceeds_budget_is_evaluated_completely() {
+    let broker = Broker::start().await;
+    let mut client = broker.connect().await;
+    client.call(exchange("session", "x-jms-topic")).await;
+    client.declare(durable("urgent")).await;
+    // The 512 patterns examine 2 MB per message.
+    let mut term = r#"{'like',{'ident',<<"note">>},<<"%urgent%">>,no_escape}"#.to_owned();
+    for _ in 0..9 {
+        term = format!("{{'and',{term},{term}}}");
+    }
+    client.call(selecting("urgent", "", &format!("{term}."))).await;
+
+    client.call(ConfirmSelect::default()).await;
+    for (number, ending) in (0..).zip(["later", "urgent"]) {
+        let note = format!("{}{ending}", "x".repeat(4_000));
+        let properties = with_headers(FieldTable::new().with("note", note.as_str()));
+        client.publish(route("session", ""), &properties, &[number]).await;
+    }
+    assert_eq!(client.confirms(1..=2).await, [true; 2]);
+    assert_eq!(client.get("urgent").await.unwrap().body, [1][..]);
+    assert!(client.get("urgent").await.is_none());
+}
+
 #[tokio::test]
 async fn transacted_consumer_gets_whole_group_in_order_also_after_rollback() {
     let broker = Broker::start().await;

@@ -35,6 +35,7 @@ use messaging::ids::Name;
 use messaging::routing::{Destination, Routed};
 use telemetry::metrics::{Counter, Registry};
 
+use crate::cpu_bound;
 use crate::directory::{Directory, INTERNAL_QUEUES};
 use crate::encoding::amqp;
 use crate::error::MessageError;
@@ -104,12 +105,13 @@ impl Exchanges {
         };
         let mut is_current = false;
         let mut all = Vec::with_capacity(messages.len());
+        let mut budget = SelectorBudget::new();
         for (route, envelope) in messages {
-            let mut targets = route.targets(&directory, &envelope.attributes);
+            let mut targets = route.targets(&directory, &envelope.attributes, &mut budget);
             if !is_current && route.needs_read_barrier(&targets.destinations) {
                 directory = self.freshness.catch_up().await?;
                 is_current = true;
-                targets = route.targets(&directory, &envelope.attributes);
+                targets = route.targets(&directory, &envelope.attributes, &mut budget);
             }
             all.push(targets);
         }
@@ -142,15 +144,36 @@ pub enum Via {
     },
 }
 
+/// The bytes that JMS selectors may still examine for a message or a batch, before the routing counts
+/// as a long computation.
+struct SelectorBudget(u64);
+
+impl SelectorBudget {
+    /// A few milliseconds of the slowest `LIKE` patterns.
+    const BYTES: u64 = 1 << 20;
+
+    const fn new() -> Self {
+        Self(Self::BYTES)
+    }
+}
+
 impl Route {
     /// Returns the distinct queues and topics for a message with these attributes, all of which are
     /// in `directory`. A missing exchange has none.
-    fn targets(&self, directory: &Directory, attributes: &[(String, String)]) -> Targets {
+    fn targets(
+        &self,
+        directory: &Directory,
+        attributes: &[(String, String)],
+        budget: &mut SelectorBudget,
+    ) -> Targets {
         let namespace = match &self.via {
             Via::Exchange(name) => {
                 let headers = || amqp::attribute_headers(attributes);
-                let Routed { destinations, delayed, .. } =
-                    directory.routing.route_with_delays(name, &self.keys, &headers);
+                let table = &directory.routing;
+                let routed = table.route_within_budget(name, &self.keys, &headers, &mut budget.0);
+                let Routed { destinations, delayed, .. } = routed.unwrap_or_else(|| {
+                    cpu_bound::run(|| table.route_with_delays(name, &self.keys, &headers))
+                });
                 return Targets { destinations, delays: Delays::new(delayed, attributes) };
             }
             Via::Default { namespace } => namespace,

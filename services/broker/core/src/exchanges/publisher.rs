@@ -16,7 +16,7 @@ use super::batcher::{BatcherKey, PendingCopy};
 use super::delay::Delay;
 use super::ticket::{Confirmation, Outcome, Tally, Ticket};
 use super::window::Window;
-use super::{Exchanges, Route, Targets, Via};
+use super::{Exchanges, Route, SelectorBudget, Targets, Via};
 use crate::directory::Directory;
 use crate::encoding::message::{Creator, NewJob, NewMessage};
 use crate::error::MessageError;
@@ -160,7 +160,7 @@ impl Shared {
         if let Err(outcome) = check_exchange(directory, &ticket.route) {
             return ticket.tally.record(&outcome);
         }
-        let targets = ticket.route.targets(directory, &ticket.record.envelope.attributes);
+        let targets = targets_of(directory, &ticket);
         if targets.destinations.is_empty() {
             self.exchanges.unroutable.inc();
         }
@@ -224,11 +224,16 @@ const fn needs_lease(ticket: &Ticket) -> bool {
     matches!(ticket.route.via, Via::Exchange(_))
 }
 
+fn targets_of(directory: &Directory, ticket: &Ticket) -> Targets {
+    let attributes = &ticket.record.envelope.attributes;
+    ticket.route.targets(directory, attributes, &mut SelectorBudget::new())
+}
+
 /// Returns `None` if the message needs a read barrier.
 fn certain_targets(directory: &Directory, ticket: &Ticket) -> Option<Targets> {
     let route = &ticket.route;
     check_exchange(directory, route).ok()?;
-    let targets = route.targets(directory, &ticket.record.envelope.attributes);
+    let targets = targets_of(directory, ticket);
     (!route.needs_read_barrier(&targets.destinations)).then_some(targets)
 }
 

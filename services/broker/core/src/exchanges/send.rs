@@ -10,7 +10,7 @@ use messaging::ids::{Name, stable_hash};
 use messaging::routing::{Destination, RoutingError};
 
 use super::batcher::UNPACED_COPIES;
-use super::{Delays, ExchangeError, Exchanges, Route, Targets, Via};
+use super::{Delays, ExchangeError, Exchanges, Route, SelectorBudget, Targets, Via};
 use crate::directory::{Directory, QueueHandle, TopicHandle};
 use crate::encoding::amqp;
 use crate::encoding::message::{Creator, NewJob, NewMessage};
@@ -56,9 +56,10 @@ impl RoutedBatch {
         self.copies.clear();
         self.delays.clear();
         self.unroutable = 0;
+        let mut budget = SelectorBudget::new();
         for (position, job) in self.jobs.iter().enumerate() {
             let Targets { destinations, delays } =
-                self.route.targets(directory, &job.message.attributes);
+                self.route.targets(directory, &job.message.attributes, &mut budget);
             self.delays.push(delays);
             self.unroutable += usize::from(destinations.is_empty());
             for destination in destinations {

@@ -6,8 +6,8 @@ use messaging::catalog::TopicCompression;
 use messaging::frame::{self, Records};
 use messaging::ids::Millis;
 use messaging::partition::{AppendBatch, BatchInfo, BatchOrigin, Producer};
-use tokio::runtime::{Handle, RuntimeFlavor};
 
+use crate::cpu_bound;
 use crate::directory::TopicHandle;
 use crate::encoding::packed::PackedWriter;
 use crate::error::MessageError;
@@ -32,14 +32,10 @@ impl TopicHandle {
     }
 }
 
-/// Runs `work`, which compresses `bytes`. If that can be slow, the other tasks of this thread move to
-/// another one meanwhile, so that they do not miss their heartbeats.
+/// Runs `work`, which compresses `bytes`. If that can be slow, it does not delay other tasks.
 pub fn run_compression<T>(compression: Compression, bytes: usize, work: impl FnOnce() -> T) -> T {
     let is_slow = bytes >= SLOW_BYTES || compression.level.is_some();
-    if is_slow && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
-        return tokio::task::block_in_place(work);
-    }
-    work()
+    if is_slow { cpu_bound::run(work) } else { work() }
 }
 
 /// The compressed records of a publish to one partition.
