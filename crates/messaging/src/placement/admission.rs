@@ -89,7 +89,7 @@ pub fn plan_batch(
     }
 }
 
-/// Returns the moves that would start if there were no limits. Costs O(groups).
+/// Returns the moves that would start if there were no limits and no delays. Costs O(groups).
 #[must_use]
 pub fn forecast(
     catalog: &Catalog,
@@ -99,6 +99,7 @@ pub fn forecast(
 ) -> Vec<WaitingMove> {
     let mut plan = Plan::new(catalog, clock, without_counts(limits));
     plan.impaired = impaired;
+    plan.ignores_delays = true;
     plan.move_replicas();
     let mut waiting: Vec<_> = plan.commands.iter().filter_map(as_move).collect();
     let running = plan.moving().filter_map(|(group, placement)| {

@@ -77,6 +77,8 @@ pub(super) struct Plan<'a> {
     pub(super) in_flight: Option<InFlight<'a>>,
     /// True if `in_flight` had no capacity for a move.
     pub(super) has_deferred: bool,
+    /// True in a forecast, which includes the moves that only wait for a delay or a cooldown to end.
+    pub(super) ignores_delays: bool,
     /// The brokers that get a replica only if it must move and no other can take it.
     pub(super) impaired: BTreeSet<NodeId>,
     /// The replicas per broker in a balanced cluster.
@@ -97,6 +99,7 @@ impl<'a> Plan<'a> {
             moves: catalog.moving().len(),
             in_flight: None,
             has_deferred: false,
+            ignores_delays: false,
             impaired: BTreeSet::new(),
             fair_share: 0,
             planned: BTreeSet::new(),
@@ -173,7 +176,7 @@ impl<'a> Plan<'a> {
         let latest =
             self.brokers().values().filter(|broker| broker.up).map(|broker| broker.since_ms).max();
         let latest = latest.unwrap_or(0).max(self.clock.leading_since_ms);
-        latest.saturating_add(duration_ms) <= self.clock.now_ms
+        self.ignores_delays || latest.saturating_add(duration_ms) <= self.clock.now_ms
     }
 
     /// Returns true if the group lacks replicas while brokers are joining. Moving it off a broker
@@ -219,10 +222,11 @@ impl<'a> Plan<'a> {
     pub(super) fn can_host(&self, group: GroupId, placement: &Placement, node: NodeId) -> bool {
         let up = self.brokers().get(&node).is_some_and(|broker| broker.up && !broker.draining);
         let leaving = self.catalog.leaving().get(&group);
+        let is_cooling_down = leaving.is_some_and(|nodes| nodes.contains_key(&node))
+            || placement.has_just_left(node, self.clock.now_ms);
         up && self.has_move_capacity(node)
             && placement.replica(node).is_none()
-            && leaving.is_none_or(|nodes| !nodes.contains_key(&node))
-            && !placement.has_just_left(node, self.clock.now_ms)
+            && (self.ignores_delays || !is_cooling_down)
     }
 
     pub(super) fn has_move_capacity(&self, node: NodeId) -> bool {

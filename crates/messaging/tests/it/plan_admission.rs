@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use consensus::{GroupId, NodeId};
-use messaging::catalog::CatalogCommand;
+use messaging::catalog::{COMEBACK_MS, CatalogCommand};
 use messaging::placement::admission::{Batch, Observations, forecast, plan_batch};
 use messaging::placement::{PlanLimits, PlannerClock};
 
@@ -170,6 +170,39 @@ fn forecast_counts_every_missing_replica() {
     assert_eq!(planner.waiting(), 100);
     assert_eq!(planner.batch().started, 32);
     assert_eq!(planner.waiting(), 68);
+}
+
+#[test]
+fn forecast_includes_resize_and_rebalance_during_settle_delay() {
+    for (replicas, moves) in [(3, 12), (1, 4)] {
+        let mut cluster = Cluster::new(1, 1);
+        cluster.put(0, &[replicas; 6]);
+        cluster.announce(2);
+        cluster.announce(3);
+        let mut planner = Planner::of(cluster, 0);
+        assert_eq!(planner.batch().started, 0);
+        assert_eq!(planner.waiting(), moves);
+    }
+}
+
+#[test]
+fn forecast_includes_replica_that_waits_for_cooldown_of_its_broker() {
+    let mut planner = Planner::draining(1, 0, 0);
+    assert_eq!(planner.batch().started, 1);
+    let node = NodeId(1);
+    let group = *planner.cluster.catalog.groups().keys().next().unwrap();
+    let generation = planner.cluster.catalog.groups()[&group].generation;
+    planner.cluster.apply(&CatalogCommand::EndMove { group, generation, done: true });
+    planner.cluster.now += PlanLimits::default().settle_ms;
+    assert_eq!(planner.waiting(), 0);
+
+    planner.cluster.apply(&CatalogCommand::SetDraining { node, on: false });
+    assert_eq!((planner.batch().started, planner.waiting()), (0, 1));
+    let copies = vec![(group, planner.cluster.catalog.leaving()[&group][&node])];
+    planner.cluster.apply(&CatalogCommand::Left { node, copies });
+    assert_eq!((planner.batch().started, planner.waiting()), (0, 1));
+    planner.cluster.now += COMEBACK_MS;
+    assert_eq!((planner.batch().started, planner.waiting()), (1, 0));
 }
 
 #[test]

@@ -74,6 +74,21 @@ fn repair_of_small_groups_follows_copy_limit_and_reports_groups_and_time() {
 }
 
 #[test]
+fn changed_replica_count_is_reported_as_waiting_during_settle_delay() {
+    simulator::test(async |world| {
+        let cluster =
+            Cluster::start_with(&world, |config| config.cluster.settle_seconds = 3_600).await;
+        cluster.put(0, "/v1/queues/q", json!({ "replicas": 1 })).await;
+        cluster.put(0, "/v1/queues/q", json!({ "replicas": 3 })).await;
+        for node in 0..3 {
+            let is_waiting = |view: &Value| view["moving"] == 0 && view["waiting"] == 2;
+            cluster.until(node, "/v1/cluster", is_waiting).await;
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn restarted_broker_regains_leadership_of_all_its_groups() {
     simulator::test(async |world| {
         let mut cluster = Cluster::start(&world).await;

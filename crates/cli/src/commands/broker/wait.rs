@@ -11,6 +11,8 @@ use crate::commands::copy_wait::{QUIET_PERIOD, Remaining, WaitLimit, until_finis
 use crate::http;
 use crate::output::count;
 
+const NOT_STARTED: &str = " (waiting for a move to start)";
+
 /// Waits until `broker`, a name or an ID, hosts no replicas.
 pub(super) async fn drained(
     session: &Session,
@@ -39,7 +41,7 @@ pub(super) async fn joined(session: &Session, limit: WaitLimit, id: &str) -> any
     until_finished(session, limit, QUIET_PERIOD, &format!("broker {id} has joined"), poll).await
 }
 
-/// Waits until no replica is moving, catching up or left on a draining broker.
+/// Waits until no replica is moving, due to move, catching up or left on a draining broker.
 pub(super) async fn settled(session: &Session, limit: WaitLimit) -> anyhow::Result<()> {
     let poll = async || Ok(remaining_copies(&status(session).await?));
     until_finished(session, limit, QUIET_PERIOD, "no replica is being copied", poll).await
@@ -55,6 +57,10 @@ fn find<'a>(cluster: &'a ClusterStatus, name_or_id: &str) -> Option<&'a BrokerSt
     cluster.brokers.iter().find(is_match)
 }
 
+fn is_idle(cluster: &ClusterStatus) -> bool {
+    cluster.moving == 0 && cluster.moves_per_second.is_none()
+}
+
 fn remaining_drain(cluster: &ClusterStatus, status: &BrokerStatus) -> Option<Remaining> {
     let broker = &status.broker;
     let replicas = status.outgoing.map_or(broker.replicas.into(), |outgoing| outgoing.replicas);
@@ -62,8 +68,8 @@ fn remaining_drain(cluster: &ClusterStatus, status: &BrokerStatus) -> Option<Rem
         return None;
     }
     let mut activity = format!("moving {} off {}", count(replicas, "replica"), broker.name);
-    if cluster.moving == 0 && cluster.moves_per_second.is_none() {
-        activity.push_str(" (waiting for a move to start)");
+    if is_idle(cluster) {
+        activity.push_str(NOT_STARTED);
     }
     Some(Remaining { activity, progress: status.outgoing.map(|outgoing| outgoing.progress) })
 }
@@ -90,16 +96,22 @@ fn remaining_copies(cluster: &ClusterStatus) -> Option<Remaining> {
         cluster.brokers.iter().filter_map(|status| status.incoming).collect();
     let replicas: u64 = incoming.iter().map(|copies| copies.replicas).sum();
     let replicas = replicas.max(cluster.moving + cluster.waiting.unwrap_or(0));
+    if replicas == 0 {
+        // Without a leader, the responding broker may lack a committed change.
+        let activity = "waiting for a leader of the catalog";
+        return cluster.leader.is_none().then(|| Remaining::without_progress(activity));
+    }
     let mut total = CopyProgress::total(incoming.iter().map(|copies| copies.progress));
     if cluster.moves_per_second.is_some() {
         // The estimates of the brokers also count the groups.
         total.seconds_left =
             incoming.iter().filter_map(|copies| copies.progress.seconds_left).max();
     }
-    (replicas > 0).then(|| Remaining {
-        activity: format!("copying {}", count(replicas, "replica")),
-        progress: (!incoming.is_empty()).then_some(total),
-    })
+    let mut activity = format!("copying {}", count(replicas, "replica"));
+    if is_idle(cluster) && cluster.waiting == Some(replicas) {
+        activity.push_str(NOT_STARTED);
+    }
+    Some(Remaining { activity, progress: (!incoming.is_empty()).then_some(total) })
 }
 
 #[cfg(test)]
@@ -107,6 +119,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn idle_cluster_is_settled_only_with_leader_and_without_waiting_moves() {
+        let status = json!({ "leader": "b1", "revision": 1, "groups": 1, "moving": 0,
+            "leaving": 0, "brokers": [] });
+        let mut status: ClusterStatus = serde_json::from_value(status).unwrap();
+        assert_eq!(remaining_copies(&status), None);
+        status.leader = None;
+        let remaining = remaining_copies(&status).unwrap();
+        assert_eq!(remaining.activity, "waiting for a leader of the catalog");
+        status.waiting = Some(2);
+        let remaining = remaining_copies(&status).unwrap();
+        assert_eq!(remaining.activity, "copying 2 replicas (waiting for a move to start)");
+    }
 
     #[test]
     fn repair_of_empty_groups_has_count_and_time_between_two_batches() {
