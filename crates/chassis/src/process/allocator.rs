@@ -1,6 +1,5 @@
 //! The global allocator, and the task that makes it return free memory to the operating system.
 
-use std::hint::black_box;
 use std::time::Duration;
 
 /// Unlike glibc's allocator, mimalloc returns freed memory, and it is faster with many threads.
@@ -10,20 +9,20 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Approximately mimalloc's purge delay, for which it keeps free memory for reuse.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Larger than any mimalloc page, so that the allocation is released as soon as it is freed.
-const TRIGGER_BYTES: usize = 2 << 20;
-
-/// Triggers a purge of free memory periodically. It never completes.
+/// Purges free memory periodically. It never completes.
 ///
-/// mimalloc purges only when a page is freed, so an idle process would keep its peak memory. In a
-/// broker that had received 1,000,000 messages, that was more than half of its memory.
+/// mimalloc purges only while the process allocates, so an idle process would keep its peak memory. In
+/// a broker that had received 1,000,000 messages, that was more than half of its memory.
 pub(crate) async fn purge_periodically() {
+    // The default keeps free memory for four times the purge delay.
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
     let mut ticks = tokio::time::interval(PURGE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        // The block is never written, so it uses no physical memory.
-        drop(black_box(Vec::<u8>::with_capacity(TRIGGER_BYTES)));
+        // Memory that became free within the purge delay stays available for reuse.
+        let force = false;
+        mimalloc::collect(force);
     }
 }
 
