@@ -21,6 +21,10 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The same on a node that is not the primary, and therefore gets no further requests.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The same for a pin whose archiver has continued with a new base. An archiver sends a request at
+/// least every 30 s.
+const SUPERSEDED_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Time for which the log stays pinned for the receiver of an interrupted resync or slot move.
 pub(crate) const RESUME_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
@@ -36,7 +40,7 @@ struct PinTable {
     last_id: u64,
     pins: BTreeMap<u64, PinState>,
     /// The pins of continuous backups, by the holder in their cursor.
-    archives: BTreeMap<u64, ExpiringPin>,
+    archives: BTreeMap<u64, ArchivePin>,
     /// The pins of slot moves. Their sets of slots are disjoint.
     exports: Vec<(SlotSet, ExpiringPin)>,
 }
@@ -44,6 +48,25 @@ struct PinTable {
 struct ExpiringPin {
     after: Index,
     until: Instant,
+}
+
+#[derive(Clone, Copy)]
+struct ArchivePin {
+    after: Index,
+    created: Instant,
+    renewed: Instant,
+    until: Instant,
+}
+
+impl ArchivePin {
+    /// Returns true if the requests for `older` ended when this pin began. The pin of another archive,
+    /// whose archiver has stopped at any other time, remains.
+    fn supersedes(&self, older: &Self) -> bool {
+        let handover = self.created.max(older.renewed) - self.created.min(older.renewed);
+        older.created < self.created
+            && handover <= SUPERSEDED_TIMEOUT
+            && self.renewed > older.renewed + SUPERSEDED_TIMEOUT
+    }
 }
 
 struct PinState {
@@ -77,9 +100,12 @@ impl LogPins {
 
     /// Creates or moves the pin of an archive, which expires unless it is renewed.
     pub(crate) fn renew_archive(&self, holder: u64, after: Index) {
-        let until = self.clock.now() + ARCHIVE_TIMEOUT;
+        let now = self.clock.now();
         let archives = &mut self.readers.lock().archives;
-        archives.insert(holder, ExpiringPin { after, until });
+        let created = archives.get(&holder).map_or(now, |pin| pin.created);
+        let pin = ArchivePin { after, created, renewed: now, until: now + ARCHIVE_TIMEOUT };
+        archives.retain(|_, older| !pin.supersedes(older));
+        archives.insert(holder, pin);
         if archives.len() > ARCHIVES_MAX
             && let Some((&oldest, _)) = archives.iter().min_by_key(|(_, pin)| pin.until)
         {
@@ -181,6 +207,26 @@ mod tests {
         assert_eq!(pins.slowest(), Some(Index(9)));
         clock.advance(ARCHIVE_TIMEOUT / 2);
         assert_eq!(pins.slowest(), None);
+    }
+
+    #[test]
+    fn new_base_releases_pin_of_its_predecessor_but_not_that_of_stopped_archiver() {
+        const INTERVAL: Duration = Duration::from_secs(30);
+        for (idle_intervals, expected) in [(0, 9), (1, 9), (3, 3)] {
+            let clock = Clock::manual(0);
+            let pins = LogPins::new(clock.clone());
+            pins.renew_archive(1, Index(2));
+            clock.advance(INTERVAL);
+            pins.renew_archive(1, Index(3));
+            clock.advance(INTERVAL * idle_intervals);
+            pins.renew_archive(2, Index(4));
+            clock.advance(INTERVAL);
+            pins.renew_archive(2, Index(5));
+            assert_eq!(pins.slowest(), Some(Index(3)));
+            clock.advance(2 * INTERVAL);
+            pins.renew_archive(2, Index(9));
+            assert_eq!(pins.slowest(), Some(Index(expected)), "{idle_intervals}");
+        }
     }
 
     #[test]
