@@ -38,5 +38,8 @@ class Queue(Workload):
         with self.connect(reader.address) as connection:
             channel = connection.channel()
             for method, _properties, body in channel.consume(self.name):
+                if method.redelivered:
+                    # Its place in the output shows which restart has delayed a number.
+                    print(f"{self.name}: {int(body)} is redelivered", flush=True)
                 yield int(body)
                 channel.basic_ack(method.delivery_tag)
