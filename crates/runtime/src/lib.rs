@@ -33,6 +33,6 @@ mod threads;
 
 pub use executor::{Executor, spawn_until_stop};
 pub use owner::Owner;
-pub use subtask::{Subtask, spawn, spawn_blocking};
+pub use subtask::{Subtask, after_blocking, spawn, spawn_blocking};
 pub use tasks::Spawn;
 pub use threads::{spawn_low_priority, spawn_thread};

@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::OnceLock;
 use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
@@ -34,6 +35,14 @@ pub fn spawn_blocking<T: Send + 'static>(
 ) -> Subtask<T> {
     let handle = start_blocking(name, Box::new(move || Box::new(work())));
     Subtask { handle, output: PhantomData }
+}
+
+static AFTER_BLOCKING: OnceLock<fn()> = OnceLock::new();
+
+/// Makes each thread of [`spawn_blocking`] call `cleanup` after its work. Only the first call in a
+/// process has an effect.
+pub fn after_blocking(cleanup: fn()) {
+    AFTER_BLOCKING.get_or_init(|| cleanup);
 }
 
 /// Resolves with the result of the work, or with its panic. The work continues if this is dropped.
@@ -108,7 +117,13 @@ fn start_blocking(name: &'static str, work: Box<dyn FnOnce() -> Output + Send>) 
     let (sender, output) = oneshot::channel();
     let scope = Scope::current(None);
     let registration = scope.register(name, Some(&scope.tasks));
-    let work = threads::owned(scope, registration, Box::new(move || drop(sender.send(work()))));
+    let work = move || {
+        drop(sender.send(work()));
+        if let Some(cleanup) = AFTER_BLOCKING.get() {
+            cleanup();
+        }
+    };
+    let work = threads::owned(scope, registration, Box::new(work));
     #[expect(clippy::disallowed_methods, reason = "the one place that starts blocking work")]
     let task = tokio::task::spawn_blocking(work);
     Handle { task, output, aborts_on_drop: false }
