@@ -7,10 +7,8 @@ use replication::Position;
 use replication::command::Mutation;
 
 use super::error::MoveError;
-use crate::config::Role;
 use crate::driver::SlotCommand;
 use crate::replica::ReplicaHandle;
-use crate::view::View;
 use crate::write::WriteError;
 
 /// Time for which a slot command waits for the driver, or without a connected majority.
@@ -24,16 +22,7 @@ pub(super) async fn propose(
     replica: &ReplicaHandle,
     command: SlotCommand,
 ) -> Result<Position, WriteError> {
-    match replica.slot_command(command, command_deadline(replica)).await {
-        Err(error @ WriteError::Indeterminate { position: Some(position), .. }) => {
-            if wait_for_commit(replica, position).await {
-                Ok(position)
-            } else {
-                Err(error)
-            }
-        }
-        result => result,
-    }
+    replica.slot_command_while_connected(command, command_deadline(replica)).await
 }
 
 /// Logs records of the import `id`, and waits for their commit.
@@ -53,19 +42,9 @@ pub(super) async fn propose_import(
     if !replica.shared.features.allows_parts() {
         return Err(MoveError::OutdatedDestination);
     }
-    // The commit index proves nothing here, because another entry can replace an abandoned part.
     let transfer_time = Duration::from_secs((largest / MIN_BYTES_PER_SECOND) as u64);
     let deadline = command_deadline(replica) + transfer_time;
     Ok(replica.spanning_slot_command(command, deadline).await?)
-}
-
-/// Returns false if this node loses its role or its majority before `position` is committed.
-async fn wait_for_commit(replica: &ReplicaHandle, position: Position) -> bool {
-    let leads = |view: &View| view.role == Role::Primary && view.epoch == position.epoch;
-    let is_committed = |view: &View| view.commit.min(view.visible.index) >= position.index;
-    let mut views = replica.shared.view.clone();
-    let decided = views.wait_for(|view| is_committed(view) || !leads(view) || !view.is_connected());
-    decided.await.is_ok_and(|view| leads(&view) && is_committed(&view))
 }
 
 pub(super) fn command_deadline(replica: &ReplicaHandle) -> Instant {

@@ -1,10 +1,12 @@
 //! Slot operations on this node: sends requests to groups, and executes those that it receives.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use replication::Position;
 use replication::slots::{Claim, Table};
 use tokio::sync::mpsc::error::SendTimeoutError;
+use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use super::ReplicaHandle;
@@ -213,15 +215,19 @@ impl ReplicaHandle {
         command: SlotCommand,
         deadline: Instant,
     ) -> Result<Position, WriteError> {
-        let (responder, pending) = WriteResponder::new();
-        let left = deadline.saturating_duration_since(self.shared.clock.now());
-        let sent =
-            self.shared.writes.send_timeout(Proposal::Slots(Box::new(command), responder), left);
-        sent.await.map_err(|error| match error {
-            SendTimeoutError::Timeout(_) => WriteError::Overloaded,
-            SendTimeoutError::Closed(_) => WriteError::Stopped,
-        })?;
-        Self::slot_command_outcome(pending, deadline).await
+        let pending = self.submit_slot_command(command, deadline).await?;
+        outcome_by_deadline(pending, deadline).await
+    }
+
+    /// Like [`Self::slot_command`], but an accepted command outlasts `deadline` for as long as a majority
+    /// is connected.
+    pub(crate) async fn slot_command_while_connected(
+        &self,
+        command: SlotCommand,
+        deadline: Instant,
+    ) -> Result<Position, WriteError> {
+        let pending = self.submit_slot_command(command, deadline).await?;
+        outcome_while_connected(pending, deadline, self.shared.view.clone()).await
     }
 
     /// Like [`Self::slot_command`], for one that may span log entries, and so must end a pause.
@@ -232,19 +238,130 @@ impl ReplicaHandle {
     ) -> Result<Position, WriteError> {
         let (responder, pending) = WriteResponder::new();
         self.submit_spanning(Proposal::Slots(Box::new(command), responder)).await?;
-        Self::slot_command_outcome(pending, deadline).await
+        outcome_by_deadline(pending, deadline).await
     }
 
-    async fn slot_command_outcome(
-        pending: PendingWrite,
+    async fn submit_slot_command(
+        &self,
+        command: SlotCommand,
         deadline: Instant,
-    ) -> Result<Position, WriteError> {
-        let acked = timeout_at(deadline.into(), pending.acked).await.map(Result::ok).ok().flatten();
-        let position = pending.accepted.get().map(|accepted| accepted.position);
-        match (acked.transpose()?, position) {
-            (Some(AckOutcome::By(_)), Some(position)) => Ok(position),
-            (Some(AckOutcome::Rejected(rejection)), _) => Err(rejection.into()),
-            _ => Err(WriteError::Indeterminate { position, applied: false, acked: 0 }),
+    ) -> Result<PendingWrite, WriteError> {
+        let (responder, pending) = WriteResponder::new();
+        let left = deadline.saturating_duration_since(self.shared.clock.now());
+        let sent =
+            self.shared.writes.send_timeout(Proposal::Slots(Box::new(command), responder), left);
+        sent.await.map_err(|error| match error {
+            SendTimeoutError::Timeout(_) => WriteError::Overloaded,
+            SendTimeoutError::Closed(_) => WriteError::Stopped,
+        })?;
+        Ok(pending)
+    }
+}
+
+async fn outcome_by_deadline(
+    mut pending: PendingWrite,
+    deadline: Instant,
+) -> Result<Position, WriteError> {
+    let reply = timeout_at(deadline.into(), &mut pending.acked).await.ok();
+    outcome_of(&pending, reply.and_then(Result::ok))
+}
+
+/// Waits for the driver's reply. The commit index cannot replace it: the driver may withdraw an accepted
+/// command, and give its position to another entry of the same epoch.
+async fn outcome_while_connected(
+    mut pending: PendingWrite,
+    deadline: Instant,
+    mut views: watch::Receiver<Arc<View>>,
+) -> Result<Position, WriteError> {
+    let mut reply = timeout_at(deadline.into(), &mut pending.acked).await.ok();
+    if reply.is_none() && pending.accepted.get().is_some() {
+        let disconnected = async {
+            let _ = views.wait_for(|view| !view.is_connected()).await;
+        };
+        // The driver also replies when this node loses its role.
+        reply = tokio::select! {
+            biased;
+            late = &mut pending.acked => Some(late),
+            () = disconnected => None,
+        };
+    }
+    outcome_of(&pending, reply.and_then(Result::ok))
+}
+
+/// `reply` is `None` if the driver has sent none.
+fn outcome_of(
+    pending: &PendingWrite,
+    reply: Option<Result<AckOutcome, WriteError>>,
+) -> Result<Position, WriteError> {
+    let position = pending.accepted.get().map(|accepted| accepted.position);
+    match (reply.transpose()?, position) {
+        (Some(AckOutcome::By(_)), Some(position)) => Ok(position),
+        (Some(AckOutcome::Rejected(rejection)), _) => Err(rejection.into()),
+        _ => Err(WriteError::Indeterminate { position, applied: false, acked: 0 }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::time::Duration;
+
+    use replication::{Epoch, Index};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::config::Role;
+    use crate::store::engine::memory::Memory;
+    use crate::write::{AcceptedWrite, LogRejection, Outcome};
+
+    const POSITION: Position = Position { epoch: Epoch(1), index: Index(7) };
+
+    /// Returns the view of a single primary that has committed some entry at [`POSITION`].
+    fn committed_view() -> View {
+        let role_state = RoleState::Primary {
+            open: true,
+            fenced_by: None,
+            check_round: 0,
+            awaited_index: POSITION.index,
+            replicas: Arc::default(),
+            learners: Vec::new(),
+        };
+        View {
+            role: Role::Primary,
+            epoch: POSITION.epoch,
+            visible: POSITION,
+            commit: POSITION.index,
+            role_state,
+            ..View::empty(Arc::new(Memory::new("g")))
+        }
+    }
+
+    /// Returns the outcome of an accepted command that gets `reply` after its deadline. Without a reply,
+    /// the node is disconnected instead.
+    async fn late_outcome(reply: Option<AckOutcome>) -> Result<Position, WriteError> {
+        let (responder, pending) = WriteResponder::new();
+        let accepted = AcceptedWrite { position: POSITION, outcome: Outcome::WRITTEN };
+        responder.accepted.set(accepted).unwrap();
+        let (published, views) = watch::channel(Arc::new(committed_view()));
+        let deadline = tokio::time::Instant::now().into_std();
+        let mut outcome = pin!(outcome_while_connected(pending, deadline, views));
+        assert!(timeout(Duration::from_secs(60), &mut outcome).await.is_err());
+        match reply {
+            Some(reply) => responder.reply.send(Ok(reply)).unwrap(),
+            None => published.send_modify(|view| {
+                *view = Arc::new(View::empty(Arc::new(Memory::new("g"))));
+            }),
+        }
+        outcome.await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_slot_command_succeeds_only_with_its_own_acknowledgement() {
+        assert_eq!(late_outcome(Some(AckOutcome::By(1))).await.unwrap(), POSITION);
+        let withdrawn = late_outcome(Some(AckOutcome::Rejected(LogRejection::SwitchingOver))).await;
+        assert!(matches!(withdrawn, Err(WriteError::SwitchingOver)));
+        for reply in [Some(AckOutcome::Lost), None] {
+            assert!(matches!(late_outcome(reply).await, Err(WriteError::Indeterminate { .. })));
         }
     }
 }
