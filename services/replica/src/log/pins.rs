@@ -26,7 +26,7 @@ const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
 const SUPERSEDED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time for which the log stays pinned for the receiver of an interrupted resync or slot move.
-pub(crate) const RESUME_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The set of all pins. Clones share it.
 #[derive(Clone)]
@@ -71,9 +71,17 @@ impl ArchivePin {
 
 struct PinState {
     after: Index,
-    /// Name of the reader, if it is a non-member follower.
-    follower: Option<Arc<str>>,
+    reader: Reader,
     until: Option<Instant>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+enum Reader {
+    Unnamed,
+    /// The non-member follower with this name.
+    Follower(Arc<str>),
+    /// The snapshot transfer to the node with this name.
+    Resync(Arc<str>),
 }
 
 /// Retains the entries after an index until it is dropped.
@@ -90,12 +98,21 @@ impl LogPins {
 
     /// Pins the entries after `after`.
     pub(crate) fn pin(&self, after: Index) -> LogPin {
-        self.add(after, None)
+        self.add(after, Reader::Unnamed)
     }
 
     /// Pins the entries after `after` for a non-member follower.
     pub(crate) fn pin_for_follower(&self, follower: &str, after: Index) -> LogPin {
-        self.add(after, Some(follower.into()))
+        self.add(after, Reader::Follower(follower.into()))
+    }
+
+    /// Pins the entries after `after` for a snapshot transfer, and releases the pin of the previous attempt
+    /// of `receiver`. The pin lingers, so that an interrupted transfer can resume.
+    pub(crate) fn pin_for_resync(&self, receiver: &str, after: Index) -> LogPin {
+        let reader = Reader::Resync(receiver.into());
+        let pin = self.add(after, reader.clone());
+        self.readers.lock().pins.retain(|id, other| *id >= pin.id || other.reader != reader);
+        pin.lingering(RESUME_TIMEOUT)
     }
 
     /// Creates or moves the pin of an archive, which expires unless it is renewed.
@@ -134,12 +151,12 @@ impl LogPins {
         self.readers.lock().exports.retain(|(slots, _)| owned.has_all(slots));
     }
 
-    fn add(&self, after: Index, follower: Option<Arc<str>>) -> LogPin {
+    fn add(&self, after: Index, reader: Reader) -> LogPin {
         let mut readers = self.readers.lock();
         readers.last_id += 1;
         let id = readers.last_id;
         if readers.pins.len() < READERS_MAX {
-            readers.pins.insert(id, PinState { after, follower, until: None });
+            readers.pins.insert(id, PinState { after, reader, until: None });
         }
         LogPin { owner: self.clone(), id, linger: Duration::ZERO }
     }
@@ -159,7 +176,10 @@ impl LogPins {
     /// Returns the non-member followers and the last index of each.
     pub(crate) fn followers(&self) -> Vec<(Arc<str>, Index)> {
         let readers = self.readers.lock();
-        let follower = |pin: &PinState| Some((pin.follower.clone()?, pin.after));
+        let follower = |pin: &PinState| match &pin.reader {
+            Reader::Follower(name) => Some((Arc::clone(name), pin.after)),
+            Reader::Unnamed | Reader::Resync(_) => None,
+        };
         readers.pins.values().filter_map(follower).collect()
     }
 }
@@ -255,6 +275,24 @@ mod tests {
         clock.advance(Duration::from_secs(11 * 60));
         assert_eq!(pins.slowest(), Some(Index(5)));
         pins.release_finished_exports(&slots("10-1023"));
+        assert_eq!(pins.slowest(), Some(Index(7)));
+        clock.advance(RESUME_TIMEOUT);
+        assert_eq!(pins.slowest(), None);
+    }
+
+    #[test]
+    fn resumed_resync_releases_pin_of_its_interrupted_attempt_only() {
+        let clock = Clock::manual(0);
+        let pins = LogPins::new(clock.clone());
+        drop(pins.pin_for_resync("replica-2", Index(3)));
+        drop(pins.pin_for_resync("replica-3", Index(7)));
+        assert_eq!(pins.slowest(), Some(Index(3)));
+        let half_open = pins.pin_for_resync("replica-2", Index(4));
+        let last = pins.pin_for_resync("replica-2", Index(5));
+        drop(half_open);
+        assert_eq!(pins.slowest(), Some(Index(5)));
+        assert!(pins.followers().is_empty());
+        drop(last.lingering(Duration::ZERO));
         assert_eq!(pins.slowest(), Some(Index(7)));
         clock.advance(RESUME_TIMEOUT);
         assert_eq!(pins.slowest(), None);

@@ -233,7 +233,7 @@ impl StreamServer {
                 let snapshot = sender.snapshot().await?;
                 let at = snapshot.applied().head;
                 self.send(&FromPrimary::Welcome { epoch, plan, at }).await?;
-                return sender.send(snapshot, self.copy_request.as_ref()).await;
+                return sender.send(&hello.member, snapshot, self.copy_request.as_ref()).await;
             }
         };
         self.send(&FromPrimary::Welcome { epoch, plan, at }).await?;

@@ -15,7 +15,6 @@ use super::throttle::CopyThrottle;
 use crate::blocking;
 use crate::driver::Input;
 use crate::log::parts::SPLIT_ABOVE_BYTES;
-use crate::log::pins::RESUME_TIMEOUT;
 use crate::peer::copy::{CopyFrame, CopyRequest, ResumePoint};
 use crate::peer::{FRAME_BYTES, PeerError, Result, pieces};
 use crate::replica::Shared;
@@ -65,14 +64,15 @@ impl<'a> SnapshotSender<'a> {
         Ok(blocking::run("pin_snapshot", move || view.engine.snapshot()).await?)
     }
 
-    /// Sends the state, starting with `first`, and returns the position that the receiver reaches.
+    /// Sends the state, starting with `first`, and returns the position that `receiver` reaches.
     pub(super) async fn send(
         mut self,
+        receiver: &str,
         first: Arc<dyn Snapshot>,
         request: Option<&CopyRequest>,
     ) -> Result<Head> {
         let sent = match request {
-            Some(request) => self.send_resumable(first, request.resume.clone()).await,
+            Some(request) => self.send_resumable(receiver, first, request.resume.clone()).await,
             None => self.send_single_snapshot(first).await,
         };
         if matches!(&sent, Err(PeerError::Engine(error)) if error.is_corruption()) {
@@ -114,6 +114,7 @@ impl<'a> SnapshotSender<'a> {
 
     async fn send_resumable(
         &mut self,
+        receiver: &str,
         first: Arc<dyn Snapshot>,
         offered: Option<ResumePoint>,
     ) -> Result<Head> {
@@ -122,7 +123,7 @@ impl<'a> SnapshotSender<'a> {
         if let Some(offered) = &offered {
             oldest = oldest.min(offered.at.index());
         }
-        let log_pin = self.shared.pins.pin(oldest).lingering(RESUME_TIMEOUT);
+        let log_pin = self.shared.pins.pin_for_resync(receiver, oldest);
         let mut sent = match offered {
             Some(offered) if self.can_resume(offered.at).await? => Some(offered),
             Some(_) | None => None,
