@@ -8,6 +8,8 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.function.BooleanSupplier;
+import java.util.function.Supplier;
+import java.util.stream.IntStream;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.jms.config.JmsListenerEndpointRegistry;
 import org.springframework.jms.core.JmsTemplate;
@@ -20,6 +22,7 @@ class Rounds {
     static final long REMINDER_DELAY_MS = 2_000;
     static final int ORDERS_PER_COMMIT = 10;
     static final long POLL_MS = 100;
+    static final long STALL_MS = 60_000;
     static final List<String> REGIONS = List.of("eu", "us", "uk");
 
     final JmsTemplate template;
@@ -47,10 +50,10 @@ class Rounds {
     /** The first round expects the events of these orders. */
     void sendWhileSubscriberIsDisconnected() throws Exception {
         var audit = (DefaultMessageListenerContainer) containers.getListenerContainer(Listeners.AUDIT);
-        await(audit::isRegisteredWithDestination);
+        await(audit::isRegisteredWithDestination, () -> "the durable subscription");
         audit.shutdown();
         sendOrders();
-        await(() -> listeners.accepted.size() == nextOrder);
+        awaitOrders();
         check(listeners.audited.isEmpty(), "the subscriber is still connected");
         audit.initialize();
         audit.start();
@@ -65,13 +68,19 @@ class Rounds {
         sendOrders();
         retry(() -> requestQuote("product " + round));
 
-        await(() -> listeners.accepted.size() == nextOrder);
-        await(() -> listeners.audited.containsAll(selected));
+        awaitOrders();
+        await(() -> listeners.audited.containsAll(selected),
+                () -> "the events " + selected.stream().filter(event -> !listeners.audited.contains(event)).toList());
         var unexpected = new HashSet<>(listeners.audited);
         unexpected.removeAll(selected);
         check(unexpected.isEmpty(), "the subscriber received " + unexpected);
-        await(() -> listeners.reminded.containsKey(round));
+        await(() -> listeners.reminded.containsKey(round), () -> "the reminder " + round);
         check(listeners.reminded.get(round) >= due, "the reminder arrived before its delay had passed");
+    }
+
+    void awaitOrders() throws InterruptedException {
+        await(() -> listeners.accepted.size() == nextOrder, () -> "the orders "
+                + IntStream.range(0, nextOrder).filter(order -> !listeners.accepted.contains(order)).boxed().toList());
     }
 
     void sendOrders() throws InterruptedException {
@@ -125,8 +134,12 @@ class Rounds {
         }
     }
 
-    static void await(BooleanSupplier condition) throws InterruptedException {
-        while (!condition.getAsBoolean()) {
+    /** Names what is `missing` during a stall, because the test then sees only that no round ends. */
+    static void await(BooleanSupplier condition, Supplier<String> missing) throws InterruptedException {
+        for (long waited = 0; !condition.getAsBoolean(); waited += POLL_MS) {
+            if (waited == STALL_MS) {
+                System.err.println("still waiting for " + missing.get());
+            }
             Thread.sleep(POLL_MS);
         }
     }
