@@ -1,8 +1,9 @@
 """Checks the numbers that a reader has received against the guarantee of its protocol."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from enum import Enum, auto
+from itertools import accumulate
 
 MAX_REPORTED = 10
 
@@ -14,8 +15,13 @@ class Guarantee(Enum):
     EXACTLY_ONCE_IN_ORDER = auto()
 
 
-def find_violations(received: Sequence[int], count: int, guarantee: Guarantee) -> list[str]:
-    """The writer has sent the numbers below `count`, each after the acknowledgement of the previous one."""
+def find_violations(
+    received: Sequence[int], count: int, guarantee: Guarantee, redelivered: Container[int] = ()
+) -> list[str]:
+    """The writer has sent the numbers below `count`, each after the acknowledgement of the previous one.
+
+    The numbers in `redelivered` may arrive late, because the reader has missed their first delivery.
+    """
     deliveries = Counter(received)
     first_deliveries = list(deliveries)
     anomalies = {
@@ -23,8 +29,9 @@ def find_violations(received: Sequence[int], count: int, guarantee: Guarantee) -
         "never written": [number for number in deliveries if number not in range(count)],
     }
     if guarantee is not Guarantee.AT_LEAST_ONCE:
-        pairs = zip(first_deliveries, first_deliveries[1:], strict=False)
-        anomalies["out of order"] = [later for earlier, later in pairs if later < earlier]
+        pairs = zip(first_deliveries, accumulate(first_deliveries, max), strict=True)
+        late = [number for number, highest in pairs if number < highest]
+        anomalies["out of order"] = [number for number in late if number not in redelivered]
     if guarantee is Guarantee.EXACTLY_ONCE_IN_ORDER:
         anomalies["duplicated"] = [number for number, times in deliveries.items() if times > 1]
     return [f"{anomaly}: {numbers[:MAX_REPORTED]}" for anomaly, numbers in anomalies.items() if numbers]

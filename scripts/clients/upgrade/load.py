@@ -44,6 +44,8 @@ class Workload(ABC):
         self.name = name
         self.addresses = addresses
         self.token = token
+        self.redelivered: set[int] = set()
+        """The numbers that first arrived with a redelivery flag, if the protocol promises no order for those."""
 
     @abstractmethod
     def prepare(self) -> None:
@@ -186,7 +188,7 @@ class Load:
             for address in self.workload.addresses:
                 histories[f"a new reader on {address}"] = self.workload.read_stored(address, self.count)
         for source, received in histories.items():
-            for violation in find_violations(received, self.count, self.workload.guarantee):
+            for violation in find_violations(received, self.count, self.workload.guarantee, self.workload.redelivered):
                 violations.append(f"{source}: {violation}")
         if violations:
             raise AssertionError(f"{self.workload.name}: " + "\n".join(violations))

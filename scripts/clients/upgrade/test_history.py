@@ -22,6 +22,16 @@ class Histories(unittest.TestCase):
                     expected = [violation] if guarantee in rejecting else []
                     self.assertEqual(find_violations(received, 3, guarantee), expected)
 
+    def test_only_redelivered_number_may_arrive_late(self):
+        guarantee = Guarantee.AT_LEAST_ONCE_IN_ORDER
+        self.assertEqual(find_violations([0, 2, 1], 3, guarantee, redelivered={1}), [])
+        self.assertEqual(find_violations([2, 1, 0], 3, guarantee, redelivered={1}), ["out of order: [0]"])
+        self.assertEqual(find_violations([0, 2], 3, guarantee, redelivered={1}), ["lost: [1]"])
+
+    def test_redelivered_number_must_not_arrive_early(self):
+        violations = find_violations([0, 2, 1], 3, Guarantee.AT_LEAST_ONCE_IN_ORDER, redelivered={2})
+        self.assertEqual(violations, ["out of order: [1]"])
+
 
 class MemoryLog(Workload):
     def prepare(self):

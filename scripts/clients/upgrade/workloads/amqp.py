@@ -38,8 +38,10 @@ class Queue(Workload):
         with self.connect(reader.address) as connection:
             channel = connection.channel()
             for method, _properties, body in channel.consume(self.name):
-                if method.redelivered:
+                number = int(body)
+                if method.redelivered and number not in reader.received:
                     # Its place in the output shows which restart has delayed a number.
-                    print(f"{self.name}: {int(body)} is redelivered", flush=True)
-                yield int(body)
+                    print(f"{self.name}: {number} is redelivered", flush=True)
+                    self.redelivered.add(number)
+                yield number
                 channel.basic_ack(method.delivery_tag)
