@@ -14,6 +14,7 @@ from qa.clusters import Servers
 from qa.servers import environment, wait_until
 
 WAIT_SECONDS = 240
+THREAD_DUMP_SECONDS = 30
 
 
 class SharedClusterTest(unittest.TestCase):
@@ -42,6 +43,7 @@ class Program:
     """A client program in a process group of its own, which also contains its workers."""
 
     def __init__(self, command: Sequence[str | Path], servers: Servers) -> None:
+        self.is_jvm = command[0] == "java"
         self.output = Path(tempfile.mkdtemp(dir=servers.directory))
         variables = environment() | {"PYTHONDONTWRITEBYTECODE": "1"}
         if servers.secure:
@@ -55,11 +57,16 @@ class Program:
         return self
 
     def __exit__(self, error_type: object, *_details: object) -> None:
+        if error_type and self.is_jvm:
+            # The threads show which call does not return.
+            with suppress(OSError, subprocess.TimeoutExpired):
+                subprocess.run(["jstack", str(self.process.pid)], check=False, timeout=THREAD_DUMP_SECONDS)
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
         if error_type:
-            print((self.output / "stderr").read_text()[-6000:], flush=True)
+            for stream in ("stdout", "stderr"):
+                print((self.output / stream).read_text(errors="replace")[-6000:], flush=True)
 
     def count(self, line: str) -> int:
         return (self.output / "stdout").read_text().splitlines().count(line)
