@@ -38,7 +38,8 @@ def main(bootstrap: str, token: str, name: str) -> None:
         "sasl.password": token,
         "log_level": 2,
     }
-    producer = Producer(config | {"transactional.id": name, "linger.ms": 0})
+    # With the default strategy, librdkafka can hang after all brokers were down; see docs/reference/broker/kafka.md.
+    producer = Producer(config | {"transactional.id": name, "linger.ms": 0, "metadata.recovery.strategy": "none"})
     producer.init_transactions()
     member = {"group.id": name, "group.instance.id": name, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
     consumer = Consumer(config | member)

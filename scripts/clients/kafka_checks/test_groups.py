@@ -127,7 +127,11 @@ class Members(GroupTest):
             offsets = self.view(self.group, node).get("offsets", [])
             return sum(offset["committed"] for offset in offsets if offset["topic"] == self.topic)
 
-        wait_until("the group has committed all records", lambda: committed_count() == len(self.sent))
+        try:
+            wait_until("the group has committed all records", lambda: committed_count() == len(self.sent))
+        except TimeoutError as timeout:
+            timeout.add_note(f"the group: {self.view(self.group, node)}\nthe events: {self.events()}")
+            raise
         self.assertCountEqual([value for _, event, value in self.events() if event == "record"], self.sent)
 
     def test_faults(self):

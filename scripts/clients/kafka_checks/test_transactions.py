@@ -261,7 +261,11 @@ class CopyTest(TransactionTest):
             time.sleep(0.2)
             return all(count > first.get(name, count) for name, count in counts.items())
 
-        wait_until(f"{names} commit", have_advanced, 3 * TIMEOUT_SECONDS)
+        try:
+            wait_until(f"{names} commit", have_advanced, 3 * TIMEOUT_SECONDS)
+        except TimeoutError as timeout:
+            timeout.add_note(f"from {first} to {self.copied_counts(names, node)}")
+            raise
 
     def assert_exact_copies(self, name):
         """Both copies must have exactly the records below the group's offsets."""
