@@ -160,6 +160,10 @@ impl GroupApplier {
                 let _ = waiter.reply.send(Err(ProposeError::Indeterminate));
                 continue;
             }
+            if waiter.term < self.term {
+                fail_overwritten(waiter);
+                continue;
+            }
             let after = self.waiters.partition_point(|other| other.index <= waiter.index);
             self.waiters.insert(after, waiter);
         }
@@ -203,7 +207,7 @@ impl GroupApplier {
     /// Applies one entry and returns its waiter, if any, with the reply.
     fn apply_one(&mut self, entry: &Entry) -> Option<(Waiter, AnyApplied)> {
         self.applied = entry.index;
-        self.term = entry.term;
+        self.enter_term(entry.term);
         self.log_bytes += entry.cost() as u64;
         let waiter = self.take_waiter(entry);
         match entry.kind {
@@ -233,10 +237,27 @@ impl GroupApplier {
             if (waiter.index, waiter.term) == (entry.index, entry.term) {
                 own = Some(waiter);
             } else {
-                let _ = waiter.reply.send(Err(ProposeError::NotLeader { leader: None }));
+                fail_overwritten(waiter);
             }
         }
         own
+    }
+
+    /// Records the term of the last applied entry, and fails the waiters of earlier terms.
+    ///
+    /// Terms never decrease along a log, so their entries cannot commit. In an idle group, the log
+    /// would never reach their indexes.
+    fn enter_term(&mut self, term: Term) {
+        if std::mem::replace(&mut self.term, term) == term {
+            return;
+        }
+        for waiter in std::mem::take(&mut self.waiters) {
+            if waiter.term < term {
+                fail_overwritten(waiter);
+            } else {
+                self.waiters.push_back(waiter);
+            }
+        }
     }
 
     fn run_callbacks(&mut self) {
@@ -262,7 +283,6 @@ impl GroupApplier {
         self.machine.restore(&contents.machine)?;
         self.applied = snapshot.index;
         self.committed = self.committed.max(snapshot.index);
-        self.term = snapshot.term;
         self.membership = snapshot.membership.clone();
         self.log_bytes = 0;
         self.covered = snapshot.index;
@@ -272,6 +292,7 @@ impl GroupApplier {
         {
             let _ = waiter.reply.send(Err(ProposeError::Indeterminate));
         }
+        self.enter_term(snapshot.term);
         Ok(())
     }
 
@@ -379,6 +400,12 @@ impl GroupApplier {
     }
 }
 
+/// Tells a proposer that its command is certainly not applied.
+fn fail_overwritten(waiter: Waiter) {
+    // The proposer may have been cancelled.
+    let _ = waiter.reply.send(Err(ProposeError::NotLeader { leader: None }));
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;
@@ -428,32 +455,57 @@ mod tests {
         Entry { index: Index(index), term: Term(term), kind, payload: bytes::Bytes::new() }
     }
 
+    type Outcome = oneshot::Receiver<Result<AnyApplied, ProposeError>>;
+
+    const OVERWRITTEN: ProposeError = ProposeError::NotLeader { leader: None };
+
+    fn add_waiter(applier: &mut GroupApplier, index: u64, term: u64) -> Outcome {
+        let (reply, outcome) = oneshot::channel();
+        let since = tokio::time::Instant::now();
+        let index = Index(index);
+        let term = Term(term);
+        applier.wait(vec![Waiter { index, term, since, reply, trace: None }]);
+        outcome
+    }
+
+    fn commit_and_apply(applier: &mut GroupApplier, entries: Vec<Entry>) {
+        let seconds = Registry::default().histogram("apply_seconds", "", &[1.0]);
+        applier.commit(entries.last().unwrap().index);
+        applier.apply(entries, &seconds);
+    }
+
+    fn reply(outcome: &mut Outcome) -> Result<Index, ProposeError> {
+        outcome.try_recv().expect("the waiter has a reply").map(|applied| applied.index)
+    }
+
     #[test]
     fn overwritten_proposals_do_not_hide_forwarded_proposal_at_same_index() {
-        let registry = Registry::default();
-        let seconds = registry.histogram("apply_seconds", "", &[1.0]);
         let mut applier = counting(4);
-        let mut add_waiter = |index: u64, term: u64| {
-            let (reply, receiver) = oneshot::channel();
-            let since = tokio::time::Instant::now();
-            let index = Index(index);
-            let term = Term(term);
-            applier.wait(vec![Waiter { index, term, since, reply, trace: None }]);
-            receiver
-        };
         // Appended as leader of term 2. The next leader's no-op entry overwrote index 5.
-        let mut lost: Vec<_> = [5, 6, 7].map(|index| add_waiter(index, 2)).into();
-        let mut forwarded = add_waiter(6, 3);
-        applier.commit(Index(6));
+        let mut lost = [5, 6].map(|index| add_waiter(&mut applier, index, 2));
+        let mut forwarded = add_waiter(&mut applier, 6, 3);
         let entries = vec![entry(5, 3, EntryKind::Blank), entry(6, 3, EntryKind::Command)];
-        applier.apply(entries, &seconds);
-        let result = forwarded.try_recv().expect("the waiter has a reply");
-        assert_eq!(result.map(|applied| applied.index), Ok(Index(6)));
-        for overwritten in &mut lost[..2] {
-            let result = overwritten.try_recv().expect("the waiter has a reply");
-            let rejected = ProposeError::NotLeader { leader: None };
-            assert_eq!(result.map(|applied| applied.index), Err(rejected));
+        commit_and_apply(&mut applier, entries);
+        assert_eq!(reply(&mut forwarded), Ok(Index(6)));
+        for overwritten in &mut lost {
+            assert_eq!(reply(overwritten), Err(OVERWRITTEN));
         }
-        assert!(lost[2].try_recv().is_err(), "index 7 is still undecided");
+    }
+
+    #[test]
+    fn first_entry_of_term_fails_proposals_of_earlier_terms_beyond_log() {
+        let mut applier = counting(4);
+        let mut kept = add_waiter(&mut applier, 5, 2);
+        let mut lost = add_waiter(&mut applier, 8, 2);
+        let mut current = add_waiter(&mut applier, 7, 3);
+        commit_and_apply(&mut applier, vec![entry(5, 2, EntryKind::Command)]);
+        assert_eq!(reply(&mut kept), Ok(Index(5)));
+        assert!(lost.is_empty(), "the entries of term 2 can still commit");
+
+        commit_and_apply(&mut applier, vec![entry(6, 3, EntryKind::Blank)]);
+        assert_eq!(reply(&mut lost), Err(OVERWRITTEN));
+        assert_eq!(reply(&mut add_waiter(&mut applier, 9, 2)), Err(OVERWRITTEN));
+        commit_and_apply(&mut applier, vec![entry(7, 3, EntryKind::Command)]);
+        assert_eq!(reply(&mut current), Ok(Index(7)));
     }
 }

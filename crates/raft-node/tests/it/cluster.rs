@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use consensus::{GroupId, Index, NodeId, PeerStatus};
+use futures_util::future::join_all;
 use raft_node::{
     Config, Failure, JoinConfig, JoinError, MemberError, MemberInfo, MemberRequest, Members,
     ProposeError, QueryError, ReadError, join,
@@ -31,6 +32,23 @@ fn isolated_leader_is_replaced_fails_its_proposals_and_rejoins() {
         nodes[0].groups().isolate_until(while_isolated).await;
         timeout(TIMEOUT, nodes[0].group().quorum_contact()).await.unwrap();
         assert_eq!(nodes[0].lines().await.last().unwrap(), "kept");
+        stop_all(nodes).await;
+    });
+}
+
+/// The log of the new leader ends before the index that the isolated one gave the proposal.
+#[test]
+fn proposal_forwarded_to_replaced_leader_finishes_in_idle_group() {
+    simulator::test(async |world| {
+        let nodes = trio(&world, config()).await;
+        nodes[1].write("first").await;
+        let while_isolated = Box::pin(async {
+            let lost = join_all(["a", "b", "c"].map(|line| nodes[0].propose(line)));
+            let both = async { tokio::join!(lost, nodes[1].write("forwarded")) };
+            timeout(TIMEOUT, both).await.expect("every proposal finishes");
+        });
+        nodes[0].groups().isolate_until(while_isolated).await;
+        assert_eq!(nodes[1].lines().await, ["first", "forwarded"]);
         stop_all(nodes).await;
     });
 }
