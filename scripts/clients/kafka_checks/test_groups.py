@@ -131,6 +131,8 @@ class Members(GroupTest):
             wait_until("the group has committed all records", lambda: committed_count() == len(self.sent))
         except TimeoutError as timeout:
             timeout.add_note(f"the group: {self.view(self.group, node)}\nthe events: {self.events()}")
+            statuses = {client: process.poll() for client, process in self.members.items()}
+            timeout.add_note(f"the exit statuses: {statuses}")
             raise
         self.assertCountEqual([value for _, event, value in self.events() if event == "record"], self.sent)
 
