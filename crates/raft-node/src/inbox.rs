@@ -48,6 +48,8 @@ pub(crate) enum Input {
     /// Suspends or resumes all heartbeats and Raft messages.
     Isolate(bool),
     Propose(Proposal),
+    /// Fails the appended proposals of these groups.
+    AbandonProposals(Vec<GroupId>),
     Read(PendingRead),
     /// Reserves a group ID before the group starts. Replies false if it is in use.
     Reserve {

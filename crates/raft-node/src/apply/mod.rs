@@ -83,7 +83,7 @@ pub(crate) enum ApplyInput {
         group: GroupId,
         ticket: Ticket,
     },
-    /// The group has had no leader for so long that its proposers must stop waiting.
+    /// No leader sends this node the group's entries, so its proposers must stop waiting.
     Leaderless {
         group: GroupId,
     },

@@ -55,7 +55,12 @@ impl LeaderlessGroups {
 
 impl Driver {
     pub(super) fn fail_leaderless_proposals(&mut self, now: Instant) {
-        for group in self.leaderless.take_expired(&self.multi, now) {
+        let expired = self.leaderless.take_expired(&self.multi, now);
+        self.abandon_proposals(expired);
+    }
+
+    pub(super) fn abandon_proposals(&mut self, groups: Vec<GroupId>) {
+        for group in groups {
             // A dropped waiter reports `Indeterminate`.
             self.waiters.remove(&group);
             self.send_to_apply(ApplyInput::Leaderless { group });

@@ -404,6 +404,7 @@ impl Driver {
                     proposals.entry(proposal.group).or_default().push(proposal);
                 }
                 Input::Read(read) => reads.entry(read.group).or_default().push(read),
+                Input::AbandonProposals(groups) => self.abandon_proposals(groups),
                 Input::Introduce(info, backup_digest) => self.introduce(info, backup_digest),
                 Input::BootstrapDigest(digest) => {
                     self.descriptor.bootstrap_digest = Some(digest);

@@ -25,6 +25,18 @@ impl Groups {
         self.reset_replica(group, Term(0), Index::ZERO).await
     }
 
+    /// Fails the appended proposals of these groups with [`crate::ProposeError::Indeterminate`].
+    ///
+    /// A removed replica receives no more entries, although the leader still accepts its proposals.
+    /// A host that delays [`leave`](Self::leave) calls this meanwhile.
+    ///
+    /// This item is internal to Quartet.
+    #[doc(hidden)]
+    pub async fn abandon_proposals(&self, groups: Vec<GroupId>) {
+        // Sending fails only during shutdown, which also fails the proposals.
+        let _ = self.shared.driver.send(Input::AbandonProposals(groups)).await;
+    }
+
     /// Like [`leave`](Self::leave), for a replica that may have lost its hard state. `term` and
     /// `index` locate the entry that demoted it to a learner.
     pub(crate) async fn reset_replica(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use consensus::{GroupId, Index, NodeId, PeerStatus};
+use consensus::{Change, GroupId, Index, NodeId, PeerStatus};
 use futures_util::future::join_all;
 use raft_node::{
     Config, Failure, JoinConfig, JoinError, MemberError, MemberInfo, MemberRequest, Members,
@@ -18,7 +18,9 @@ use tokio_util::task::TaskTracker;
 
 use super::fixture::{DATA_DIR, PEER_PORT, config, data_path, peer_url, snapshot_path};
 use super::journal::{Journal, SnapshotStall};
-use super::journal_cluster::{Node, bootstrap, member_info, open_nodes, stop_all, trio};
+use super::journal_cluster::{
+    Node, bootstrap, member_info, open_nodes, start_second_group, stop_all, trio,
+};
 use super::{GROUP, TIMEOUT, until};
 
 #[test]
@@ -50,6 +52,34 @@ fn proposal_forwarded_to_replaced_leader_finishes_in_idle_group() {
         nodes[0].groups().isolate_until(while_isolated).await;
         assert_eq!(nodes[1].lines().await, ["first", "forwarded"]);
         stop_all(nodes).await;
+    });
+}
+
+/// The leader appends the proposal, but sends the removed node no more entries.
+#[test]
+fn abandoned_proposal_of_removed_replica_is_indeterminate() {
+    simulator::test(async |world| {
+        let nodes = trio(&world, config()).await;
+        let _second = start_second_group(&nodes).await;
+        let leader = nodes[0].group();
+        let removed = &nodes[2];
+        removed.write("first").await;
+        let term = leader.leading().await.unwrap();
+        leader.change(term, vec![Change::Remove { node: removed.id() }]).await.unwrap().unwrap();
+        until("the removal is complete", async || {
+            let (_, membership) = leader.status().await.unwrap().settled;
+            !membership.is_joint() && !membership.is_voter(removed.id())
+        })
+        .await;
+
+        let mut proposal = Box::pin(removed.propose("unseen"));
+        assert!(
+            timeout(TIMEOUT, &mut proposal).await.is_err(),
+            "the node cannot learn the outcome"
+        );
+        assert_eq!(nodes[0].lines().await, ["first", "unseen"]);
+        removed.groups().abandon_proposals(vec![GROUP]).await;
+        assert_eq!(timeout(TIMEOUT, proposal).await, Ok(Err(ProposeError::Indeterminate)));
     });
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use consensus::{Membership, NodeId};
+use consensus::{GroupId, Membership, NodeId};
 use futures_util::future::join_all;
 use raft_node::{
     Changed, Config, Group, Groups, MemberError, MemberInfo, MemberRequest, ProposeError, Removed,
@@ -124,6 +124,18 @@ pub(crate) async fn bootstrap(world: &World, configs: Vec<Config>) -> Vec<Node> 
 /// Bootstraps a cluster of 3 members, led by the first.
 pub(crate) async fn trio(world: &World, config: Config) -> Vec<Node> {
     bootstrap(world, vec![config; 3]).await
+}
+
+/// Starts a further group on all nodes, so that they exchange heartbeats whatever the members of [`GROUP`] are.
+pub(crate) async fn start_second_group(nodes: &[Node]) -> Vec<Group<Journal>> {
+    let members = nodes.iter().map(|node| (node.id(), member_info(&node.machine).encode()));
+    let initial = Membership::of(members);
+    let id = GroupId(GROUP.0 + 1);
+    let mut groups = Vec::new();
+    for node in nodes {
+        groups.push(node.running.start(id, Journal::default(), initial.clone().into()).await);
+    }
+    groups
 }
 
 pub(crate) async fn stop_all(nodes: Vec<Node>) {

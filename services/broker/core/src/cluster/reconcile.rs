@@ -431,6 +431,7 @@ impl Reconciler {
     ) {
         let me = self.router.node.id();
         let mut removals = Vec::new();
+        let mut deferred = Vec::new();
         let mut starting = Vec::new();
         for id in groups {
             self.hand_over_if_retired(before, directory, id).await;
@@ -448,7 +449,7 @@ impl Reconciler {
                     handle.detach_replica();
                 }
                 if !is_stray && self.is_pinned_by_backup(catalog, id) {
-                    self.deferred.insert(id);
+                    deferred.push(id);
                     continue;
                 }
                 removals.push(Removal {
@@ -462,10 +463,21 @@ impl Reconciler {
                 starting.push(self.start(handle.clone(), placement.clone(), start_mode));
             }
         }
+        self.defer_removals(catalog, deferred).await;
         let removed_replicas = self.remove_replicas(removals).await;
         let started = stream::iter(starting).buffer_unordered(CONCURRENCY);
         self.failed.extend(started.filter_map(std::future::ready).collect::<Vec<_>>().await);
         self.report_removed(removed_replicas).await;
+    }
+
+    /// Keeps replicas for a backup. A replica that has moved away receives no more entries, so its
+    /// proposers would wait until the backup ends.
+    async fn defer_removals(&mut self, catalog: &Catalog, mut groups: Vec<GroupId>) {
+        self.deferred.extend(&groups);
+        groups.retain(|group| catalog.groups().contains_key(group));
+        if !groups.is_empty() {
+            self.router.node.groups.abandon_proposals(groups).await;
+        }
     }
 
     /// Removes local replicas, and returns those whose removal the catalog awaits, with their generations.
