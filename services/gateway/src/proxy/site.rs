@@ -26,12 +26,14 @@ pub(crate) struct SiteHandler {
 
 impl SiteHandler {
     pub(crate) fn matches(&self, request: &Request<Body>) -> bool {
-        if self.sites.is_empty() {
-            return false;
-        }
-        let is_https =
-            self.gateway.shared.proxies.is_https(request.headers(), request.extensions());
-        challenge_token(request).is_some() || (!is_https && self.sites.requires_https(request))
+        // A gateway without sites serves challenges too, because another may load a site first.
+        challenge_token(request).is_some() || self.needs_redirect(request)
+    }
+
+    fn needs_redirect(&self, request: &Request<Body>) -> bool {
+        !self.sites.is_empty()
+            && !self.gateway.shared.proxies.is_https(request.headers(), request.extensions())
+            && self.sites.requires_https(request)
     }
 
     pub(crate) fn handle(&self, request: Request<Body>) -> ResponseFuture {

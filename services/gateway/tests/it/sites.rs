@@ -189,3 +189,14 @@ async fn stored_site_applies_immediately_and_cannot_name_files() {
     assert_eq!(http().delete(&url).send().await.unwrap().status(), 204);
     assert_eq!(status(&exchange(&gateway.url, get("/livez", "")).await), 200);
 }
+
+#[tokio::test]
+async fn gateway_without_sites_serves_challenge_of_another_gateway() {
+    let etcd = FakeEtcd::start().await;
+    let gateway = crate::discovery::gateway(&etcd).await;
+    etcd.put("quartet/acme/challenges/token", "token.thumbprint");
+    let url = format!("{}/.well-known/acme-challenge", gateway.url);
+    let response = http().get(format!("{url}/token")).send().await.unwrap();
+    assert_eq!(response.text().await.unwrap(), "token.thumbprint");
+    assert_eq!(http().get(format!("{url}/unknown")).send().await.unwrap().status(), 404);
+}
