@@ -15,6 +15,7 @@ from pathlib import Path
 
 LOOPBACK = "127.0.0.1"
 ACME_PORT = 14000
+QUEUED_ACME_PORT = 14001
 MANAGEMENT_PORT = 15000
 DNS_PORT = 8053
 DNS_MANAGEMENT_PORT = 8055
@@ -70,8 +71,8 @@ class Servers:
         self.trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         """Trusts the certificates that any run of Pebble has issued."""
         command = (
-            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pebble -keyout pebble.key "
-            f"-out pebble.pem -addext subjectAltName=IP:{LOOPBACK} -addext basicConstraints=critical,CA:FALSE"
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pebble -out pebble.pem "
+            f"-keyout pebble.pem.key -addext subjectAltName=IP:{LOOPBACK} -addext basicConstraints=critical,CA:FALSE"
         )
         subprocess.run(command.split(), cwd=directory, check=True, capture_output=True)
         disabled = ["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]
@@ -87,34 +88,42 @@ class Servers:
         wait_for(f"{command[0]} listens", lambda: is_listening(port))
         return process
 
-    def start_pebble(self, lifetime_seconds: int = 3600) -> subprocess.Popen[bytes]:
+    def start_pebble(self, lifetime_seconds: int = 3600, port: int = ACME_PORT) -> subprocess.Popen[bytes]:
         """Each run has a new root and no accounts. It rejects 20% of the valid nonces."""
         settings = {
-            "listenAddress": f"{LOOPBACK}:{ACME_PORT}",
+            "listenAddress": f"{LOOPBACK}:{port}",
             "managementListenAddress": f"{LOOPBACK}:{MANAGEMENT_PORT}",
             "certificate": "pebble.pem",
-            "privateKey": "pebble.key",
+            "privateKey": "pebble.pem.key",
             "httpPort": CHALLENGE_PORT,
             "certificateValidityPeriod": lifetime_seconds,
         }
         (self.directory / "pebble.json").write_text(json.dumps({"pebble": settings}))
         command = ["pebble", "-config=pebble.json", f"-dnsserver={LOOPBACK}:{DNS_PORT}"]
-        process = self.start(
-            command, ACME_PORT, PEBBLE_VA_NOSLEEP="1", PEBBLE_WFE_NONCEREJECT="20", PEBBLE_AUTHZREUSE="0"
-        )
+        process = self.start(command, port, PEBBLE_VA_NOSLEEP="1", PEBBLE_WFE_NONCEREJECT="20", PEBBLE_AUTHZREUSE="0")
         wait_for("Pebble serves its root", lambda: is_listening(MANAGEMENT_PORT))
         root = request(MANAGEMENT_PORT, "/roots/0", tls=ssl.create_default_context(cafile=self.ca_file))
         self.trust.load_verify_locations(cadata=root.decode())
         return process
 
+    def start_pebble_behind_queue(self) -> None:
+        """Passes one request at a time to Pebble, which deadlocks if a new order meets the read of an authorization."""
+        self.start_pebble(port=QUEUED_ACME_PORT)
+        lines = [f"bind {LOOPBACK}:{ACME_PORT} ssl crt pebble.pem", "http-reuse always"]
+        lines += [f"server pebble {LOOPBACK}:{QUEUED_ACME_PORT} ssl ca-file pebble.pem maxconn 1"]
+        self.start_proxy("acme", ACME_PORT, lines)
+
     def start_haproxy(self, ports: list[int]) -> subprocess.Popen[bytes]:
         """Spreads Pebble's three validation requests over the gateways."""
-        lines = ["global", "maxconn 400", "listen challenges", f"bind {LOOPBACK}:{CHALLENGE_PORT}", "mode http"]
-        lines += ["balance roundrobin", "retries 3", "option redispatch 1"]
-        lines += [f"timeout {phase} 30s" for phase in ("connect", "client", "server")]
+        lines = [f"bind {LOOPBACK}:{CHALLENGE_PORT}", "balance roundrobin", "retries 3", "option redispatch 1"]
         lines += [f"server gateway-{port} {LOOPBACK}:{port}" for port in ports]
-        (self.directory / "haproxy.cfg").write_text("\n".join(lines) + "\n")
-        return self.start(["haproxy", "-db", "-f", "haproxy.cfg"], CHALLENGE_PORT)
+        return self.start_proxy("challenges", CHALLENGE_PORT, lines)
+
+    def start_proxy(self, name: str, port: int, settings: list[str]) -> subprocess.Popen[bytes]:
+        lines = ["global", "maxconn 400", f"listen {name}", "mode http", *settings]
+        lines += [f"timeout {phase} 30s" for phase in ("connect", "client", "server")]
+        (self.directory / f"{name}.cfg").write_text("\n".join(lines) + "\n")
+        return self.start(["haproxy", "-db", "-f", f"{name}.cfg"], port)
 
     def misdirect(self, host: str) -> None:
         """Resolves `host` to an address without a listener."""

@@ -9,7 +9,7 @@ from .servers import wait_for
 
 class Cluster(AcmeTest):
     def test_gateways_make_one_order_per_host(self) -> None:
-        self.servers.start_pebble()
+        self.servers.start_pebble_behind_queue()
         self.start_cluster()
         hosts = [f"site-{number}.test" for number in range(200)]
         self.set_sites(hosts)
