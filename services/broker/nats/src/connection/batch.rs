@@ -31,6 +31,9 @@ enum Stop<'a> {
     EndOfBatch,
     /// The next operation is a `CONNECT` with these options, and has been added to the batch.
     Connect(&'a [u8]),
+    /// The handshake has ended, and the client needs a new `INFO`. A later one could arrive after a
+    /// short-lived client has closed TLS, which Python reports as an error.
+    OutdatedGreeting,
     ClientError,
     Invalid(ServerError),
 }
@@ -76,6 +79,7 @@ impl Connection {
         match stop {
             Stop::EndOfBatch => (),
             Stop::Connect(options) => self.log_in(options)?,
+            Stop::OutdatedGreeting => self.send_info(),
             Stop::ClientError => return Err(CloseReason::Finished),
             Stop::Invalid(error) => {
                 let cause = match error {
@@ -133,11 +137,13 @@ impl Connection {
                 Operation::Unsubscribe(request) => session.unsubscribe(request),
                 Operation::Ping => {
                     // Clients expect nothing but `PONG` as the reply to their handshake.
-                    if session.options.accepts_info {
-                        self.events.follow_cluster(&self.client);
+                    let is_outdated =
+                        session.options.accepts_info && self.events.follow_cluster(&self.client);
+                    batch.waits.extend(session.flush());
+                    if is_outdated {
+                        return Stop::OutdatedGreeting;
                     }
-                    if let Some(wait) = session.flush() {
-                        batch.waits.push(wait);
+                    if !batch.waits.is_empty() {
                         return Stop::EndOfBatch;
                     }
                 }

@@ -50,9 +50,10 @@ impl Events {
         }
     }
 
-    /// Starts to report the changes of the cluster, including those since the greeting.
-    pub(super) fn follow_cluster(&mut self, client: &Client) {
-        let Some(peers) = self.greeted_peers.take() else { return };
+    /// Starts to report the changes of the cluster. Returns true once if the greeting is outdated.
+    pub(super) fn follow_cluster(&mut self, client: &Client) -> bool {
+        let Some(mut peers) = self.greeted_peers.take() else { return false };
+        let is_outdated = peers.borrow_and_update().has_changed();
         let changes = stream::unfold(peers, |mut peers| async {
             peers.changed().await.ok()?;
             Some((Event::ClusterChanged, peers))
@@ -65,6 +66,7 @@ impl Events {
         let admission = isolation.admit(address);
         let evicted = isolation.evicted(address, admission);
         self.sources.push(evicted.map(|()| Event::Evicted).into_stream().boxed());
+        is_outdated
     }
 
     pub(super) const fn follows_cluster(&self) -> bool {

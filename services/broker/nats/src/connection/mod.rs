@@ -94,10 +94,7 @@ impl Protocol for Connection {
     async fn next_event(&mut self) -> Reply {
         match self.events.next().await {
             Event::PingInterval => return self.probe(),
-            Event::ClusterChanged => {
-                let info = self.updated_info();
-                self.client.outbox.send(&info);
-            }
+            Event::ClusterChanged => self.send_info(),
             Event::Evicted => return Reply::close(CloseReason::Finished),
             Event::SubscriptionFinished => self.remove_finished_subscriptions(),
         }
@@ -210,6 +207,11 @@ impl Connection {
         let peer = self.client.endpoints.client;
         tracing::warn!(%peer, name, "disconnected a slow NATS subscriber");
         server.broker.live.count_slow_subscriber("nats", &"a NATS subscriber");
+    }
+
+    fn send_info(&mut self) {
+        let info = self.updated_info();
+        self.client.outbox.send(&info);
     }
 
     fn updated_info(&mut self) -> Vec<u8> {

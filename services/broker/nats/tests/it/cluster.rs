@@ -108,6 +108,25 @@ fn info_follows_brokers_that_accept_clients() {
     });
 }
 
+#[test]
+fn outdated_greeting_is_corrected_before_next_response() {
+    simulator::test(async |world| {
+        let mut brokers = start_cluster(&world).await;
+        let mut observer = connect(&brokers[0]).await;
+        let mut client = Client::open(listener_address(&brokers[0])).await;
+        brokers[2].stop().await;
+        while connect_urls(&observer.info).len() == 3 {
+            observer.next_info().await;
+        }
+        let options = json!({ "verbose": false, "protocol": 1, "auth_token": ADMIN });
+        client.send(format!("CONNECT {options}\r\nPING\r\nPING\r\n")).await;
+        for expected_brokers in [3, 2] {
+            assert_eq!(client.next().await.unwrap(), "PONG\r\n");
+            assert_eq!(connect_urls(&client.info).len(), expected_brokers);
+        }
+    });
+}
+
 async fn assert_delivers(client: &mut Client) {
     let operations = format!("SUB local 1\r\n{}", publish("local", "x"));
     assert_eq!(client.exchange(operations).await, "MSG local 1 1\r\nx\r\n");
