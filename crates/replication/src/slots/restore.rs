@@ -50,7 +50,7 @@ impl Ownership {
         Self { group, table, claim }
     }
 
-    /// Returns true if the group has completed a slot migration from `source`.
+    /// Returns true if `source` has completed a handover that preceded an import of this group.
     fn has_imported_from(&self, source: &str) -> bool {
         self.table.seen().any(|(group, _)| group == source)
     }

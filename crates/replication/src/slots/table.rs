@@ -29,7 +29,7 @@ pub struct Table {
     /// Slots owned elsewhere whose records still have to be deleted here.
     #[serde(rename = "litter")]
     pending_cleanup: SlotSet,
-    /// For each source group, a position at or after its last handover to this group.
+    /// For each direct or indirect source group, a position at or after its last handover.
     #[serde(rename = "seen")]
     handover_positions: BTreeMap<String, Position>,
 }
@@ -176,8 +176,8 @@ impl Table {
         self.arrivals.iter().fold(SlotSet::default(), |slots, arrival| slots.union(&arrival.slots))
     }
 
-    /// Returns, for each source group, a position at or after its last handover. A client that has
-    /// read imported records must not read an older state of that group.
+    /// Returns, for each direct or indirect source group, a position at or after its last handover.
+    /// A client that has read imported records must not read an older state of that group.
     #[doc(alias = "handover_positions")]
     pub fn seen(&self) -> impl Iterator<Item = (&str, Position)> {
         self.handover_positions.iter().map(|(group, position)| (&**group, *position))
@@ -338,8 +338,11 @@ impl Table {
         for slot in arrival.slots.iter() {
             table.epochs[usize::from(slot.number())] = from.epoch(slot);
         }
-        let position = table.handover_positions.entry(arrival.from).or_default();
-        *position = at.max(*position);
+        // The source may itself have imported the slots from a third group.
+        for (group, at) in from.seen().chain([(&*arrival.from, at)]) {
+            let position = table.handover_positions.entry(group.to_owned()).or_default();
+            *position = at.max(*position);
+        }
         Ok(table)
     }
 
@@ -377,6 +380,18 @@ mod tests {
 
     fn arrival(id: u64, from: &str, text: &str) -> Arrival {
         Arrival { id, from: from.to_owned(), slots: slots(text), unwanted: false }
+    }
+
+    #[test]
+    fn destination_inherits_handover_positions_of_its_source() {
+        let moving = slots("0-9");
+        let later = Position { epoch: Epoch(2), index: Index(4) };
+        let a = Table::bootstrap("a", &[]).give("b", &moving).unwrap();
+        let b = Table::default().expect(vec![arrival(1, "a", "0-9")]).unwrap();
+        let b = b.claim(1, &a, AT).unwrap().give("c", &moving).unwrap();
+        let c = Table::default().expect(vec![arrival(2, "b", "0-9")]).unwrap();
+        let c = c.claim(2, &b, later).unwrap();
+        assert_eq!(c.seen().collect::<Vec<_>>(), [("a", AT), ("b", later)]);
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //!
 //! [`replication::slots`] has the rules, and `docs/reference/replica/replication.md#sharding` is the user guide.
 //!
-//! **Invariant:** the cache is used only for routing. A group's own log decides which keys it
-//! serves.
+//! **Invariant:** the cached tables are used only for routing. A group's own log decides which keys
+//! it serves.
 
 pub(crate) mod member_lists;
 mod metrics;
@@ -18,8 +18,8 @@ use chassis::Context;
 use chassis::clock::Clock;
 use erased::join_all;
 use mutex::Mutex;
-use replication::Position;
 use replication::slots::{GroupTag, Slot, Table};
+use replication::{Epochs, Position};
 use telemetry::trace::WithContext as _;
 
 use crate::config::{Member, Settings};
@@ -76,7 +76,9 @@ impl Group {
 #[derive(Clone, Debug)]
 pub(crate) struct CachedGroup {
     pub(crate) table: Arc<Table>,
-    at: Position,
+    pub(crate) at: Position,
+    /// The group's history up to `at`. Releases before 0.4.0 do not report it.
+    pub(crate) epochs: Option<Arc<Epochs>>,
     /// The report came from its primary.
     leads: bool,
     pub(crate) primary: Option<String>,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use client::Outcome;
 use client::http::{Client, Path};
 use http::Method;
-use replication::Position;
 use replication::slots::{Arrival, Claim, SlotSet, Table};
+use replication::{Epochs, Position};
 use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
 
@@ -75,6 +75,9 @@ pub(crate) enum GroupReply {
         /// Releases before 0.4.0 do not send it.
         #[serde(default)]
         members: Option<Box<MemberReport>>,
+        /// The history up to `at`. Releases before 0.4.0 do not send it.
+        #[serde(default)]
+        epochs: Option<Epochs>,
     },
     /// The node is not the primary, or cannot confirm that it is.
     NotPrimary { primary: Option<String> },
@@ -197,7 +200,8 @@ impl Groups {
     }
 
     fn cache_reply(&self, group: &Group, reply: GroupReply) {
-        let GroupReply::Table { table, at, leads, primary, progress, members, .. } = reply else {
+        let GroupReply::Table { table, at, leads, primary, progress, members, epochs, .. } = reply
+        else {
             return;
         };
         let lists = self.member_lists();
@@ -215,7 +219,8 @@ impl Groups {
             None => (),
         }
         let table = Arc::new(*table);
-        self.update_cache(&group.name, CachedGroup { table, at, leads, primary, progress });
+        let epochs = epochs.map(Arc::new);
+        self.update_cache(&group.name, CachedGroup { table, at, epochs, leads, primary, progress });
     }
 }
 

@@ -18,6 +18,7 @@ mod peer;
 mod problem;
 mod replication;
 mod safe_to_stop;
+mod session;
 mod sharding;
 mod slots;
 mod snapshot;

@@ -1,21 +1,18 @@
-//! Request routing by hash slot, and the group tags on versions and session tokens. In an unsharded
-//! store these functions change nothing.
-
-use std::collections::BTreeMap;
+//! Request routing by hash slot, and the group tags on versions. In an unsharded store these
+//! functions change nothing.
 
 use api::problem::Code;
 use api::replica::{Position as WirePosition, SNAPSHOT};
 use axum::response::Response;
 use bytes::Bytes;
 use chassis::problem::Problem;
-use http::HeaderMap;
 use replication::Position;
 use replication::slots::{GroupTag, Slot, SlotSet, Table, is_foreign};
 
 use super::Result;
 use super::forward::{send_to_group, to_response};
 use super::input::{self, Call, encode};
-use crate::encoding::{from_wire, to_wire};
+use crate::encoding::from_wire;
 use crate::forward::Forwarder;
 use crate::groups::Group;
 use crate::replica::ReplicaHandle;
@@ -95,36 +92,6 @@ pub(super) fn snapshot(replica: &ReplicaHandle) -> String {
     }
 }
 
-/// Returns the session token for a response that showed this group's state up to `own`.
-pub(super) fn session(replica: &ReplicaHandle, request: &HeaderMap, own: Position) -> String {
-    let Some(groups) = &replica.shared.groups else { return to_wire(own).text() };
-    let view = replica.view();
-    // This is the replayed result of a write in another group.
-    let own = if is_foreign(own) { view.visible } else { own };
-    let mut tokens = input::tokens(request).unwrap_or_default();
-    // Include the source groups' positions, so that a node that has not seen the slot move cannot
-    // serve the session older data.
-    let seen = view.slots.iter().flat_map(|table| table.seen());
-    tokens.extend(seen.map(|(group, at)| GroupTag::of(group).put(at)));
-    tokens.retain(|token| GroupTag::on(*token) != Some(groups.tag()));
-    tokens.push(groups.tag().put(own));
-    join(groups.tags(), tokens)
-}
-
-/// Builds a session token from the newest position of each of `groups`.
-pub(super) fn join(groups: impl Iterator<Item = GroupTag>, tokens: Vec<Position>) -> String {
-    let mut newest: BTreeMap<GroupTag, Position> =
-        groups.map(|tag| (tag, Position::default())).collect();
-    for token in tokens {
-        if let Some(latest) = GroupTag::on(token).and_then(|tag| newest.get_mut(&tag)) {
-            *latest = token.max(*latest);
-        }
-    }
-    let latest = newest.into_values().filter(|token| is_foreign(*token));
-    let tokens: Vec<_> = latest.map(|token| to_wire(token).to_string()).collect();
-    tokens.join(",")
-}
-
 /// Returns the slots that this group has owned continuously since its table was `before`.
 pub(super) fn covered(replica: &ReplicaHandle, before: &Table) -> SlotSet {
     let view = replica.view();
@@ -181,21 +148,6 @@ mod tests {
 
     fn at(epoch: u64, index: u64) -> Position {
         Position { epoch: Epoch(epoch), index: Index(index) }
-    }
-
-    #[test]
-    fn session_keeps_newest_token_of_each_known_group() {
-        let a = GroupTag::of("a");
-        let b = GroupTag::of("b");
-        let gone = GroupTag::of("gone");
-        let tokens = vec![a.put(at(1, 5)), b.put(at(1, 7)), a.put(at(2, 3)), gone.put(at(9, 9))];
-        let joined = join([a, b].into_iter(), tokens);
-        let mut parts: Vec<_> = joined.split(',').map(str::to_owned).collect();
-        let mut expected =
-            [a.put(at(2, 3)), b.put(at(1, 7))].map(|token| to_wire(token).to_string());
-        parts.sort();
-        expected.sort();
-        assert_eq!(parts, expected);
     }
 
     #[test]

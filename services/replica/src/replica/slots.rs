@@ -158,6 +158,7 @@ impl ReplicaHandle {
             members: Some(Box::new(members)),
             table: Box::new(view.slots.as_deref().cloned().unwrap_or_default()),
             at: at.unwrap_or(view.visible),
+            epochs: Some((*view.epochs).clone()),
             leads: matches!(view.role_state, RoleState::Primary { .. }),
             first: groups.first().to_owned(),
             primary: self.primary_name(),

@@ -1,11 +1,13 @@
 //! Client state across a change of primary: session tokens, idempotency keys and page cursors.
 
+use replica::Failover;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use testkit::Link;
 use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
+use crate::slots;
 use crate::support::{BufferedResponse, http, send};
 
 fn position(text: &Value) -> api::replica::Position {
@@ -50,6 +52,40 @@ async fn token_of_lost_write_returns_last_common_position() {
         assert_eq!(read.text(), "kept", "the common position is readable");
         assert_eq!(with(&kept).await.text(), "kept");
         assert_eq!(with(&after).await.status, StatusCode::OK);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_of_lost_write_is_rejected_after_its_slot_has_moved() {
+    let [a, b] = slots::start(3, Failover::Manual).await;
+    let old = a.primary().await;
+    let next = (old + 1) % 3;
+    let kept = a.put(old, "key", "kept").await;
+    a.converged().await;
+    a.link(old, Link::Cut);
+    let lost = send(http().put(a.url(old, "/v1/kv/key?ack=async")).body("lost")).await;
+    assert_eq!(lost.status, StatusCode::OK, "{lost:?}");
+    a.promote(next).await;
+    assert_eq!(a.put(next, "other", "1").await.status, StatusCode::OK);
+    a.link(old, Link::Open);
+    a.converged().await;
+    slots::move_slots(&a, json!({"slots": "0-1023", "to": "b"})).await;
+    slots::settled([&a, &b], [0, 1024]).await;
+
+    let nodes = [&a, &b].into_iter().flat_map(|group| (0..3).map(|node| group.url(node, "")));
+    for node in nodes {
+        let get = |path| http().get(format!("{node}{path}"));
+        let batch = http().post(format!("{node}/v1/batch/get")).json(&json!({"keys": ["key"]}));
+        let strong = get("/v1/kv/key?consistency=strong");
+        for read in [get("/v1/kv/key"), strong, get("/v1/elements/key"), get("/v1/kv"), batch] {
+            let rejected = send(read.header("x-session", lost.header("x-session"))).await;
+            assert_eq!(rejected.code(), "history-lost", "{rejected:?}");
+        }
+        let read = send(get("/v1/kv/key").header("x-session", kept.header("x-session"))).await;
+        assert_eq!(read.text(), "kept", "{read:?}");
+        let eventual = get("/v1/kv/key?consistency=eventual");
+        let read = send(eventual.header("x-session", lost.header("x-session"))).await;
+        assert_eq!(read.status, StatusCode::OK, "{read:?}");
     }
 }
 

@@ -29,7 +29,7 @@ use crate::handlers::forward::{
 use crate::handlers::input::{self, Call, Key, ReadQuery};
 use crate::handlers::item::{in_wall_time, listed_item};
 use crate::handlers::openapi::{ReadHeaders, ReadProblems};
-use crate::handlers::{Result, sharding};
+use crate::handlers::{Result, session, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadError};
 
@@ -145,7 +145,7 @@ async fn read_group(call: Call<'_>, part: GroupKeys<'_>, freshness: Freshness) -
 }
 
 async fn read_local(call: Call<'_>, keys: &[Bytes], freshness: Freshness) -> Result<Response> {
-    let Call { replica, parts, deadline } = call;
+    let Call { replica, deadline, .. } = call;
     let table = replica.view().slots.clone();
     let stored = keys.iter().map(|key| Space::User.key(key)).collect();
     let span = spans::batch_get(replica, keys.len());
@@ -158,6 +158,7 @@ async fn read_local(call: Call<'_>, keys: &[Bytes], freshness: Freshness) -> Res
     if covered.is_some_and(|covered| keys.iter().any(|key| !covered.contains(Slot::of(key)))) {
         return Err(ReadError::SlotMoving.into());
     }
+    let token = session::checked_token(call, freshness, found.position).await?;
     if found.value.more {
         return Err(too_large());
     }
@@ -166,7 +167,7 @@ async fn read_local(call: Call<'_>, keys: &[Bytes], freshness: Freshness) -> Res
     let records = std::mem::take(&mut found.value.records).into_iter();
     let items = records.map(|(key, record)| listed_item(&key, &in_wall_time(record, skew), tag));
     let mut response = in_request_order(keys, items.collect());
-    set_read_headers(replica, &found, &parts.headers, response.headers_mut());
+    set_read_headers(replica, &found, token, response.headers_mut());
     Ok(response)
 }
 
@@ -190,7 +191,7 @@ fn merge_headers(groups: &Groups, parts: Vec<HeaderMap>) -> Result<HeaderMap> {
     let lags = parts.iter().map(lag).collect::<Option<Vec<_>>>();
     let uncommitted = parts.iter().find_map(|part| part.get(COMMITTED).cloned());
     let mut merged = parts.into_iter().next().unwrap_or_default();
-    set(&mut merged, SESSION, sharding::join(groups.tags(), tokens.concat()));
+    set(&mut merged, SESSION, session::join(groups.tags(), tokens.concat()));
     match lags.and_then(|lags| lags.into_iter().max()) {
         Some(lag_ms) => merged.insert(LAG_MS, lag_ms.into()),
         None => merged.remove(LAG_MS),

@@ -33,7 +33,7 @@ use crate::handlers::forward::{
 };
 use crate::handlers::input::{self, Call, OwnedParts};
 use crate::handlers::openapi::{SessionHeader, WriteProblems};
-use crate::handlers::{Result, sharding};
+use crate::handlers::{Result, session, sharding};
 use crate::log::annotation;
 use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
@@ -163,7 +163,7 @@ impl Deletion<'_> {
         if covered != SlotSet::ALL {
             return Err(merged_list::unowned_slots());
         }
-        Ok(self.response(sharding::join(groups.tags(), self.session.clone())))
+        Ok(self.response(session::join(groups.tags(), self.session.clone())))
     }
 
     /// Deletes the keys of `group`, on this node or on that group's primary.
@@ -206,7 +206,7 @@ impl Deletion<'_> {
             None => self.confirm_absence().await?,
         };
         let covered = table.map(|table| sharding::covered(replica, &table).without(&moving));
-        let session = sharding::session(replica, &self.call.parts.headers, position);
+        let session = session::token(replica, &self.call.parts.headers, position);
         Ok(GroupOutcome { covered, session })
     }
 

@@ -19,7 +19,7 @@ use crate::encoding::to_wire;
 use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
 use crate::handlers::input::{self, Call, Key, OwnedParts, ReadQuery};
 use crate::handlers::openapi::{KeyParameter, ReadHeaders, ReadProblems};
-use crate::handlers::{Result, element, sharding};
+use crate::handlers::{Result, element, session, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::collections::KeyElements;
 use crate::replica::read::Freshness;
@@ -102,7 +102,7 @@ pub(crate) async fn elements(
 }
 
 async fn read_local(call: Call<'_>, request: &PageRequest) -> Result<Response> {
-    let Call { replica, parts, deadline } = call;
+    let Call { replica, deadline, .. } = call;
     let PageRequest { key, cursor, limits, freshness } = request;
     let span = spans::read(replica, "ELEMENTS", &key.0);
     let stored_key = Space::User.key(&key.0);
@@ -115,11 +115,12 @@ async fn read_local(call: Call<'_>, request: &PageRequest) -> Result<Response> {
             return read_elsewhere(call, *freshness, problem, Bytes::new()).await.map(to_response);
         }
     };
+    let token = session::checked_token(call, *freshness, found.position).await?;
     let mut response = match found.value.take() {
         Some(elements) => page_response(replica, key, elements).into_response(),
         None => key_not_found(key, found.role).into_response(),
     };
-    set_read_headers(replica, &found, &parts.headers, response.headers_mut());
+    set_read_headers(replica, &found, token, response.headers_mut());
     Ok(response)
 }
 

@@ -18,7 +18,7 @@ use crate::encoding::to_wire;
 use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
 use crate::handlers::input::{self, Call, Key, OwnedParts, ReadQuery};
 use crate::handlers::openapi::{Binary, ConditionProblem, KeyParameter, ReadHeaders, ReadProblems};
-use crate::handlers::{Result, sharding};
+use crate::handlers::{Result, session, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::collections::is_omitted;
 use crate::replica::read::{Freshness, ReadError, ReadResult};
@@ -116,7 +116,7 @@ async fn get_local(
     freshness: Freshness,
     conditions: &ReadConditions,
 ) -> Result<Response> {
-    let Call { replica, parts, .. } = call;
+    let replica = call.replica;
     let span = spans::read(replica, "GET", &key.0);
     let read = span.instrument(read_value(call, key, freshness, conditions)).await;
     let found = count_read(replica, freshness, read.map_err(Problem::from));
@@ -129,6 +129,7 @@ async fn get_local(
                 .map(to_response);
         }
     };
+    let token = session::checked_token(call, freshness, found.position).await?;
     let mut response = match &found.value {
         None => key_not_found(key, found.role).into_response(),
         Some(record) if matches(&conditions.if_match, record) == Some(false) => {
@@ -144,7 +145,7 @@ async fn get_local(
         }
         Some(record) => value(replica, record),
     };
-    set_read_headers(replica, &found, &parts.headers, response.headers_mut());
+    set_read_headers(replica, &found, token, response.headers_mut());
     Ok(response)
 }
 

@@ -13,10 +13,10 @@ use super::merged_list;
 use super::page::{page_response, read_page};
 use super::response::{SLOTS, set, set_read_headers};
 use crate::forward::Forwarder;
-use crate::handlers::Result;
 use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
 use crate::handlers::input::{self, Call, OwnedParts, ReadQuery, parameter, raw_parameter};
 use crate::handlers::openapi::{PageResponse, ReadHeaders, ReadProblems};
+use crate::handlers::{Result, session};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
 use crate::view::Range;
@@ -93,7 +93,8 @@ async fn list_local(call: Call<'_>, range: Range, freshness: Freshness) -> Resul
         }
     };
     let mut response = page_response(page)?;
-    set_read_headers(call.replica, &found, &call.parts.headers, response.headers_mut());
+    let token = session::token(call.replica, &call.parts.headers, found.position);
+    set_read_headers(call.replica, &found, token, response.headers_mut());
     if let Some(covered) = covered {
         set(response.headers_mut(), SLOTS, covered.to_string());
     }

@@ -17,13 +17,12 @@ use replication::slots::{Slot, SlotSet};
 
 use super::fallback::read_elsewhere;
 use super::page::{page_response, read_page};
-use super::response::{SESSION, set, set_read_headers};
+use super::response::set_read_headers;
 use crate::encoding::{percent_decode, to_wire};
 use crate::groups::{Group, Groups};
-use crate::handlers::Result;
 use crate::handlers::forward::{is_replica, send_to_group};
 use crate::handlers::input::{self, Call};
-use crate::handlers::sharding::{self, join};
+use crate::handlers::{Result, session};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadResult};
 use crate::view::Range;
@@ -55,7 +54,7 @@ pub(super) async fn list(
     range: &Range,
     freshness: Freshness,
 ) -> Result<Response> {
-    let Call { replica, parts, .. } = call;
+    let replica = call.replica;
     let reads: Vec<_> =
         groups.all().iter().map(|group| part(call, groups, group, range, freshness)).collect();
     let mut reads = stream::iter(reads).buffered(CONCURRENT_GROUPS);
@@ -83,8 +82,8 @@ pub(super) async fn list(
     let mut page = merge(pages, range.limit).ok_or_else(unowned_slots)?;
     page.position = to_wire(own.position);
     let mut response = page_response(page)?;
-    set_read_headers(replica, &own, &parts.headers, response.headers_mut());
-    set(response.headers_mut(), SESSION, join(groups.tags(), session_tokens));
+    let token = session::join(groups.tags(), session_tokens);
+    set_read_headers(replica, &own, token, response.headers_mut());
     Ok(response)
 }
 
@@ -123,7 +122,7 @@ async fn part(
                 return remote_part(&reply);
             }
         };
-        let session = sharding::session(replica, &parts.headers, found.position);
+        let session = session::token(replica, &parts.headers, found.position);
         return Ok(GroupPage {
             page,
             covered: covered.unwrap_or_default(),

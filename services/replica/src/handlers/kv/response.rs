@@ -9,8 +9,8 @@ use chassis::problem::Problem;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::config::Role;
+use crate::handlers::Result;
 use crate::handlers::input::{self, Key};
-use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadResult};
 use crate::replica::status::role;
@@ -60,10 +60,10 @@ pub(super) fn set_served_by(headers: &mut HeaderMap, replica: &ReplicaHandle) {
 pub(super) fn set_read_headers<T>(
     replica: &ReplicaHandle,
     found: &ReadResult<T>,
-    request: &HeaderMap,
+    session_token: String,
     headers: &mut HeaderMap,
 ) {
-    set(headers, SESSION, sharding::session(replica, request, found.position));
+    set(headers, SESSION, session_token);
     set_served_by(headers, replica);
     headers.insert(ROLE, HeaderValue::from_static(role(found.role).as_str()));
     if !found.committed {

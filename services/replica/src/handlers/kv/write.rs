@@ -24,7 +24,7 @@ use crate::handlers::openapi::{
     Binary, ConditionProblem, DeletedResponse, KeyParameter, WriteHeaders, WriteProblems,
     WrittenResponse,
 };
-use crate::handlers::{Result, sharding};
+use crate::handlers::{Result, session, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::write_deadline::WriteDeadline;
 use crate::write::{Action, IdempotentRequest, Write, WriteReceipt};
@@ -230,7 +230,7 @@ fn write_response(request: WriteCall<'_>, written: &WriteReceipt) -> Result<Resp
     let etag = quoted(&version.text());
     let session = match replica.tag() {
         None => etag.slice(1..etag.len() - 1),
-        Some(_) => sharding::session(replica, &parts.headers, written.position).into(),
+        Some(_) => session::token(replica, &parts.headers, written.position).into(),
     };
     set(headers, header::ETAG, etag);
     set(headers, SESSION, session);
