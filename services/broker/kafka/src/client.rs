@@ -45,6 +45,10 @@ impl Client {
         software.contains("rdkafka") || software.starts_with("confluent-kafka")
     }
 
+    pub(crate) fn is_franz_go(&self) -> bool {
+        self.software.as_deref().is_some_and(|software| software.starts_with("kgo "))
+    }
+
     pub(crate) fn broker(&self) -> &Broker {
         &self.server.broker
     }

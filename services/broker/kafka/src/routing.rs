@@ -32,6 +32,8 @@ pub(crate) struct ListedBroker {
     pub(crate) rack: Option<String>,
     /// The time for which the catalog has listed it as down, or `None` if it is up.
     pub(crate) down_for: Option<Duration>,
+    /// It is up, and responds to this broker's probes.
+    pub(crate) is_responsive: bool,
 }
 
 /// The reason that a client sends the requests for a coordinator to this broker.
@@ -120,7 +122,8 @@ impl Client {
             let Some(endpoint) = self.endpoint(*node, view) else { continue };
             let rack = Some(view.zone.clone()).filter(|zone| !zone.is_empty());
             let down_for = self.down_for(*node, view);
-            brokers.push(ListedBroker { endpoint, rack, down_for });
+            let is_responsive = self.broker().cluster.is_up(*node, view);
+            brokers.push(ListedBroker { endpoint, rack, down_for, is_responsive });
         }
         brokers.sort_erased_by_key(|broker| broker.endpoint.id);
         brokers

@@ -118,23 +118,29 @@ impl Client {
                 && brokers.iter().all(|broker| broker.endpoint.address != *address)
             {
                 let endpoint = Endpoint { id: removed.kafka_id, address: address.clone() };
-                brokers.push(ListedBroker { endpoint, rack: None, down_for: Some(time) });
+                let down_for = Some(time);
+                brokers.push(ListedBroker { endpoint, rack: None, down_for, is_responsive: false });
             }
         }
     }
 
-    /// Returns the time for which this client's list keeps a broker that is down.
-    fn listed_while_down(&self) -> Duration {
+    /// Returns true if `broker` belongs in this client's list.
+    fn should_list(&self, broker: &ListedBroker) -> bool {
+        let is_down_for = |limit| broker.down_for.is_some_and(|time| time >= limit);
         if self.is_broker_stalled() {
             // The broker may have returned since this one last heard from the catalog.
-            Duration::MAX
+            true
         } else if self.is_java {
             // Kafka's tools fail to list groups and transactions unless every listed broker responds.
-            Duration::ZERO
+            broker.down_for.is_none()
+        } else if self.is_franz_go() {
+            // It keeps a coordinator that accepts connections until that broker leaves the list. It may
+            // request the list only once, when its partitions have moved and before the catalog changes.
+            broker.is_responsive
         } else if self.is_librdkafka() {
-            LISTED_WHILE_DOWN_FOR_LIBRDKAFKA
+            !is_down_for(LISTED_WHILE_DOWN_FOR_LIBRDKAFKA)
         } else {
-            LISTED_WHILE_DOWN
+            !is_down_for(LISTED_WHILE_DOWN)
         }
     }
 
@@ -144,13 +150,13 @@ impl Client {
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let leaders: BTreeSet<i32> = partitions.map(|partition| partition.leader_id).collect();
         let mut brokers = Vec::new();
-        let limit = self.listed_while_down();
         let mut listed = self.listed_brokers();
         if self.is_librdkafka() {
             self.add_removed_brokers(&mut listed);
         }
-        for ListedBroker { endpoint, rack, down_for } in listed {
-            if down_for.is_none_or(|time| time < limit) || leaders.contains(&endpoint.id) {
+        for broker in listed {
+            if self.should_list(&broker) || leaders.contains(&broker.endpoint.id) {
+                let ListedBroker { endpoint, rack, .. } = broker;
                 let broker = MetadataResponseBroker::default()
                     .node_id(endpoint.id)
                     .host(endpoint.address.host)

@@ -113,7 +113,7 @@ fn stopped_broker_stays_listed_for_time_that_depends_on_client() {
         let (mut cluster, addresses) = start_default_cluster(&world).await;
         connect_when_ready(addresses[0], Auth::Off, 3).await.create("orders", 1).await;
         cluster.nodes[2].kill().await;
-        let libraries = ["apache-kafka-java", "kgo", "librdkafka"];
+        let libraries = ["apache-kafka-java", "sarama", "librdkafka"];
         for (seconds, in_sync, listed) in
             [(5, 3, [3, 3, 3]), (15, 2, [2, 3, 3]), (120, 2, [2, 2, 3])]
         {
@@ -125,6 +125,26 @@ fn stopped_broker_stays_listed_for_time_that_depends_on_client() {
                 assert_eq!(metadata.topics[0].partitions[0].isr_nodes.len(), in_sync);
             }
         }
+    });
+}
+
+#[test]
+fn paused_broker_leaves_list_of_franz_go_before_catalog_marks_it_down() {
+    simulator::test(async |world| {
+        let (cluster, addresses) = start_default_cluster(&world).await;
+        connect_when_ready(addresses[0], Auth::Off, 3).await.create("orders", 1).await;
+        let leader = cluster.leader_of_topic(0, "orders").await;
+        let mut client = connect_as("kgo", addresses[(leader + 1) % 3]).await;
+
+        cluster.nodes[leader].machine().pause();
+        sleep(Duration::from_secs(5)).await;
+        let metadata = client.call(metadata_request("orders")).await;
+        assert_eq!(metadata.brokers.len(), 2);
+        assert_eq!(metadata.topics[0].partitions[0].isr_nodes.len(), 3);
+
+        cluster.nodes[leader].machine().resume();
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(client.call(metadata_request("orders")).await.brokers.len(), 3);
     });
 }
 
