@@ -134,8 +134,8 @@ impl Client {
             // Kafka's tools fail to list groups and transactions unless every listed broker responds.
             broker.down_for.is_none()
         } else if self.is_franz_go() {
-            // It keeps a coordinator that accepts connections until that broker leaves the list. It may
-            // request the list only once, when its partitions have moved and before the catalog changes.
+            // franz-go keeps a paused coordinator until that broker leaves the list. The client may request
+            // the list only once, before the catalog marks the broker down.
             broker.is_responsive
         } else if self.is_librdkafka() {
             !is_down_for(LISTED_WHILE_DOWN_FOR_LIBRDKAFKA)
