@@ -15,9 +15,15 @@ use kafka::protocol::Uuid;
 use kafka::{Error, ErrorCode};
 use messaging::catalog::Placement;
 use messaging::ids::Name;
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::errors;
+
+/// The time for which a request waits for this broker's registration. It is shorter than the timeouts
+/// of clients, which then try another broker.
+const REGISTRATION_WAIT: Duration = Duration::from_secs(2);
+const REGISTRATION_POLL: Duration = Duration::from_millis(20);
 
 /// A broker as the clients of one listener reach it.
 pub(crate) struct Endpoint {
@@ -136,10 +142,10 @@ impl Client {
         is_down.then(|| Duration::from_millis(local.now_ms().saturating_sub(view.since_ms)))
     }
 
-    /// Returns the broker for administrative requests, or `None` until this one is registered. Every
+    /// Returns the broker for administrative requests, or `None` if this one is not registered. Every
     /// broker forwards them, so it names itself unless it is stalled.
-    pub(crate) fn controller_id(&self) -> Option<i32> {
-        let own_id = self.own_id()?;
+    pub(crate) async fn controller_id(&self) -> Option<i32> {
+        let own_id = self.wait_for_own_id().await?;
         if !self.is_broker_stalled() {
             return Some(own_id);
         }
@@ -171,6 +177,16 @@ impl Client {
         let node = &self.broker().node;
         let directory = node.complete_directory().ok()?;
         Some(self.endpoint(node.id(), directory.brokers.get(&node.id())?)?.id)
+    }
+
+    /// Like [`Self::own_id`], but waits for a broker that has just started. It reports that it is ready
+    /// before the catalog registers its listener.
+    async fn wait_for_own_id(&self) -> Option<i32> {
+        let deadline = Instant::now() + REGISTRATION_WAIT;
+        while self.own_id().is_none() && !self.is_broker_stalled() && Instant::now() < deadline {
+            tokio::time::sleep(REGISTRATION_POLL).await;
+        }
+        self.own_id()
     }
 
     /// Returns true if this broker leads the partition, or if the client cannot reach its leader.

@@ -68,7 +68,7 @@ impl Client {
         version: i16,
     ) -> Result<MetadataResponse, CloseReason> {
         // A closed connection makes the client try another broker until this one is registered.
-        let controller_id = self.controller_id().ok_or(CloseReason::Finished)?;
+        let controller_id = self.controller_id().await.ok_or(CloseReason::Finished)?;
 
         // Version 0 has no null, and requests all topics with an empty array.
         let requested = request.topics.filter(|topics| version > 0 || !topics.is_empty());

@@ -138,7 +138,7 @@ impl Client {
             Request::OffsetForLeaderEpoch(request) => {
                 self.offset_for_leader_epoch(request).await.into()
             }
-            Request::DescribeCluster(request) => self.describe_cluster(&request)?.into(),
+            Request::DescribeCluster(request) => self.describe_cluster(&request).await?.into(),
             Request::DescribeQuorum(request) => self.describe_quorum(request).await.into(),
             Request::ListConfigResources(request) => {
                 self.list_config_resources(&request, version).into()

@@ -120,7 +120,7 @@ pub(crate) async fn connect_when_ready(address: SocketAddr, auth: Auth, count: u
             client.log_in(ADMIN).await;
         }
         client.send(MetadataRequest::default().topics(Some(Vec::new()))).await;
-        // The broker closes the connection until the catalog has its address.
+        // The broker closes the connection if the catalog does not have its address soon.
         match client.try_receive::<MetadataRequest>().await {
             Some(metadata) if metadata.brokers.len() == count => Ok(client),
             other => Err(format!("{other:?}")),

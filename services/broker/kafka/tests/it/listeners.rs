@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use broker_testkit::cluster_node::Node;
 use kafka::ErrorCode;
 use kafka::protocol::ResponseCode;
-use kafka::protocol::apis::metadata::MetadataResponse;
+use kafka::protocol::apis::metadata::{MetadataRequest, MetadataResponse};
 use serde_json::{Value, json};
 use testkit::eventually;
 
@@ -134,6 +134,23 @@ fn only_broker_with_named_listener_forwards_to_other_leaders() {
         }
         assert_eq!(client.find_coordinator(GROUP).await.port, i32::from(address.port()));
         join_alone(&mut client).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn new_listener_answers_metadata_request_that_precedes_its_registration() {
+    simulator::test(async |world| {
+        let mut cluster = start_cluster(&world, Auth::Off, |_| json!({})).await;
+        let node = &mut cluster.nodes[0];
+        let address = kafka_address(node);
+        node.stop().await;
+        node.settings = Some(json!({ "kafka": listening_on(address) }));
+        node.start().await;
+
+        let mut client = Client::connect(address).await;
+        let metadata = client.call(MetadataRequest::default().topics(Some(Vec::new()))).await;
+        assert_eq!(listed_addresses(&metadata), [address.to_string()]);
         cluster.stop().await;
     });
 }

@@ -30,11 +30,11 @@ const RESOURCE_TYPES: &[i8] = &[
 
 impl Client {
     /// Closes the connection in the same case as `Metadata`.
-    pub(crate) fn describe_cluster(
+    pub(crate) async fn describe_cluster(
         &self,
         request: &DescribeClusterRequest,
     ) -> Result<DescribeClusterResponse, CloseReason> {
-        let controller_id = self.controller_id().ok_or(CloseReason::Finished)?;
+        let controller_id = self.controller_id().await.ok_or(CloseReason::Finished)?;
         let mut response = DescribeClusterResponse::default();
         if request.endpoint_type != endpoint_type::BROKER {
             let code = match request.endpoint_type {
