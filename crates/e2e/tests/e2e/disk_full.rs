@@ -157,11 +157,13 @@ async fn full_replica_accepts_puts_after_half_of_its_keys_are_deleted() {
         .collect();
     let put = |n: usize| node.put(&format!("/v1/kv/{n}")).body(value.clone());
     let stored = fill(put).await;
+    // Two WAL segments and `store.min_free_bytes` leave 32 MiB, and a compaction needs half of them.
+    assert!(stored <= 18, "{stored} values leave no space for a compaction");
     for n in (0..stored).step_by(2) {
         ok(node.client().delete(node.url(&format!("/v1/kv/{n}")))).await;
     }
-    // The node measures free space once per tick, so `stored` can exceed its steady capacity by a few
-    // values. Require only half of the deleted amount to fit again.
+    // The engine's own files take a varying part of the disk, so only half of the deleted amount is sure
+    // to fit again.
     for n in 0..stored / 4 {
         accepted(|| put(stored + n)).await;
     }

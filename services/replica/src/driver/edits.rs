@@ -81,6 +81,7 @@ impl Driver {
         let bytes = resolved_bytes(&entry).max(logged_bytes);
         self.edits.saved_bytes += bytes - logged_bytes;
         self.tail.push(entry, bytes);
+        self.count_against_disk_space(bytes);
     }
 
     pub(super) fn hint_commit_after_edits(&mut self) -> Result<()> {

@@ -78,11 +78,13 @@ impl DiskSpace {
         disk
     }
 
-    /// Measures the engine and the file system. The driver calls it on every tick, with the size of
-    /// the entries that the engine has not applied yet.
+    /// Measures the engine and the file system. `unapplied_bytes` is the size of the entries that the
+    /// engine has not applied yet.
     pub(crate) fn measure(&self, engine: &dyn Engine, unapplied_bytes: u64, is_log_full: bool) {
         // A checkpoint writes an entry to a table, and a compaction copies it.
-        let headroom = engine.table_bytes().min(HEADROOM_MAX) + 2 * unapplied_bytes;
+        let checkpoint = engine.unwritten_bytes() + unapplied_bytes;
+        let compaction = engine.table_bytes().min(HEADROOM_MAX) + unapplied_bytes;
+        let headroom = checkpoint + compaction;
         let required = self.shared.min_free_bytes.saturating_add(headroom);
         let is_near = self.shared.usage.lock().free < required.saturating_add(TIGHT_BYTES);
         let transient = if is_near { engine.transient_bytes() } else { 0 };
@@ -131,6 +133,13 @@ impl DiskSpace {
     /// Returns whether puts are rejected.
     pub(crate) fn is_low(&self) -> bool {
         self.shared.is_low.load(Relaxed)
+    }
+
+    /// Returns the size of the puts that fit until the node must reject puts.
+    pub(crate) fn room_for_puts(&self) -> u64 {
+        let usage = self.shared.usage.lock();
+        // A put needs space in the WAL, in a table, and in the output of a compaction.
+        usage.available().saturating_sub(usage.required) / 3
     }
 
     /// Returns whether a full disk has the space for another put that shrinks a record. Such puts must

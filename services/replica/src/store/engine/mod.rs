@@ -248,6 +248,11 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Size of the tables that hold the current state, and of the changes that will become tables.
     fn table_bytes(&self) -> u64;
 
+    /// The part of [`table_bytes`](Self::table_bytes) that is only in memory.
+    fn unwritten_bytes(&self) -> u64 {
+        0
+    }
+
     /// Estimated size of the live records, without compression.
     fn live_bytes(&self) -> u64 {
         self.table_bytes()

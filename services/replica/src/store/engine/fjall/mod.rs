@@ -426,6 +426,10 @@ impl Engine for Store {
         version.stored.bytes + version.dirty.bytes()
     }
 
+    fn unwritten_bytes(&self) -> u64 {
+        self.writer().map_or(0, |opened| opened.table.current().dirty.bytes())
+    }
+
     fn live_bytes(&self) -> u64 {
         let live = self.metadata().live;
         live.known_bytes().unwrap_or_else(|| self.table_bytes())
