@@ -108,19 +108,20 @@ class Site:
         unfinished = set(partitions)
         consumer = self.consumer({"enable.partition.eof": True, "isolation.level": isolation})
         consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in partitions])
-        ends: dict[int, int] = {}
+        # The end offset of each partition when its first record arrived.
+        initial_ends: dict[int, int] = {}
 
-        def is_past_first_end(index: int, offset: int) -> bool:
+        def is_past_initial_end(index: int, offset: int) -> bool:
             # librdkafka reports the end only after an empty fetch, which a steady producer can prevent forever.
-            if index not in ends:
-                _, ends[index] = consumer.get_watermark_offsets(TopicPartition(topic, index), cached=True)
-            return 0 <= ends[index] <= offset
+            if index not in initial_ends:
+                _, initial_ends[index] = consumer.get_watermark_offsets(TopicPartition(topic, index), cached=True)
+            return 0 <= initial_ends[index] <= offset
 
         def has_reached_ends() -> bool:
             for message in consumer.consume(100_000, 0.1):
                 if not message.error():
                     partitions[message.partition()][message.offset()] = record_of(message)
-                    if is_past_first_end(message.partition(), message.offset()):
+                    if is_past_initial_end(message.partition(), message.offset()):
                         unfinished.discard(message.partition())
                 elif message.error().code() == KafkaError._PARTITION_EOF:
                     unfinished.discard(message.partition())
