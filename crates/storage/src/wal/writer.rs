@@ -435,6 +435,12 @@ impl Writer {
     fn publish(&mut self, token: IoToken, written: usize) -> Result<(), Arc<WriteError>> {
         self.newest.update(&self.log);
         self.shared.lsn.0.store(self.log.active.position.lsn, Ordering::Release);
+        // A caller that sees the token must also see the capacity that this batch has left.
+        let space = SpaceCheck::of(&self.log);
+        let mut queue = self.shared.queue.lock();
+        queue.bytes -= written;
+        queue.space = space;
+        drop(queue);
         self.shared.durable.send_if_modified(|durable| {
             let newer = durable.token < token;
             durable.token = token;
@@ -445,7 +451,6 @@ impl Writer {
         let space = SpaceCheck::of(&self.log);
         let stats = self.log.counters();
         let mut queue = self.shared.queue.lock();
-        queue.bytes -= written;
         queue.space = space;
         queue.stats = stats;
         Ok(())

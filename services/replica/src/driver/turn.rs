@@ -14,6 +14,7 @@
 
 use replication::command::{Change, Command};
 use replication::{AckLevel, Index, Position};
+use storage::SubmitError;
 
 use super::shared_entry::{self, SharedEntry, key_of, size_of_changes};
 use super::{BURST_BYTES, Driver};
@@ -88,8 +89,13 @@ impl Driver {
         if self.is_submitting_parts() {
             return true;
         }
-        if self.tokens.is_empty() || !self.core.is_open_primary() || self.is_log_inside_write() {
+        if !self.core.is_open_primary() || self.is_log_inside_write() {
             return false;
+        }
+        if self.tokens.is_empty() {
+            // The queue is empty, so the WAL only waits for a spare segment. The next tick checks again.
+            return self.has_unlogged_entries()
+                && self.log.wal().room_for(0, false) == Err(SubmitError::QueueFull);
         }
         let bytes = self.as_primary.unlogged_bytes;
         // The margin covers the shared entry and the headers of the records.

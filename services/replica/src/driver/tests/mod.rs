@@ -1,5 +1,6 @@
 //! Drives a primary one iteration at a time. The test decides when the driver learns of a sync.
 
+mod late_spares;
 mod members;
 mod read_time;
 mod redis_misses;
@@ -93,7 +94,11 @@ fn open_driver(dir: &TempDir) -> (Driver, DriverHandle) {
 impl Node {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, handle) = open_driver(&dir);
+        let (driver, handle) = open_driver(&dir);
+        Self::start_driver(driver, handle, dir).await
+    }
+
+    async fn start_driver(mut driver: Driver, handle: DriverHandle, dir: TempDir) -> Self {
         let durable = watch::Sender::new(Durable::default());
         driver.durable = durable.subscribe();
         let mut node = Self { driver, handle, durable, _dir: dir };
