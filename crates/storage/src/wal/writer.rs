@@ -448,6 +448,7 @@ impl Writer {
         });
         self.log.replenish_spares(&self.shared.control)?;
         self.shared.control.hurry.store(self.log.needs_spare_urgently(), Ordering::Relaxed);
+        // `replenish_spares` may have added a spare.
         let space = SpaceCheck::of(&self.log);
         let stats = self.log.counters();
         let mut queue = self.shared.queue.lock();
