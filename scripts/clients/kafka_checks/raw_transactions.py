@@ -1,4 +1,4 @@
-"""Single requests of version 2 of the transaction protocol, in orders that clients produce only by chance."""
+"""Single requests of the transaction protocol, in orders that clients produce only by chance."""
 
 import time
 from collections.abc import Callable
@@ -44,7 +44,7 @@ def until_final(send: Callable[[], Reader]) -> tuple[int, Reader]:
 
 
 class RawTransactions:
-    """A producer whose caller chooses the epochs. `name` is its transactional ID and its topic."""
+    """A producer of version 2 whose caller chooses the epochs. `name` is its transactional ID and its topic."""
 
     def __init__(self, bootstrap: str, name: str, timeout_ms: int = 600_000) -> None:
         self.port = int(bootstrap.rpartition(":")[2])
@@ -98,3 +98,15 @@ class RawTransactions:
         code, response = until_final(send)
         _producer_id = response.int64()
         return code, response.int16()
+
+    def abort_in_older_protocol(self, epoch: int) -> int:
+        """Returns the error code."""
+        request = string(self.name) + int64(self.producer_id) + int16(epoch) + bytes([False])
+
+        def send() -> Reader:
+            response = kafka.call(self.coordinator(), kafka.Api.END_TXN, request)
+            _throttle_ms = response.int32()
+            return response
+
+        code, _ = until_final(send)
+        return code

@@ -92,6 +92,15 @@ class OnKafka(unittest.TestCase):
         self.assertEqual(producer.end(0, commits=True), (self.commit_after_timeout, NO_EPOCH))
         self.assertEqual(producer.end(0, commits=False), (OK, 1))
 
+    def test_older_protocol_rejects_abort_of_transaction_that_has_not_started(self) -> None:
+        self.site.create("unstarted", 1)
+        producer = RawTransactions(self.site.bootstrap, "unstarted")
+        self.assertEqual(producer.abort_in_older_protocol(0), INVALID_TXN_STATE)
+        self.assertEqual(producer.produce(0, "committed"), OK)
+        self.assertEqual(producer.end(0, commits=True), (OK, 1))
+        self.wait_for_values("unstarted", [b"committed"])
+        self.assertEqual(producer.abort_in_older_protocol(1), INVALID_TXN_STATE)
+
     def test_java_producer_continues_after_timeout(self) -> None:
         self.site.create("slow", 1)
         # The creation of the group's coordinator must not count against the timeout.

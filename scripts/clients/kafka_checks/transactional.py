@@ -77,12 +77,14 @@ class TransactionalProducer:
         number = len(self.outcomes)
         self.outcomes.append(Outcome.ABORTED)
         producer.begin_transaction()
+        has_reached_coordinator = False
         try:
             for partition in range(PARTITIONS):
                 producer.produce(TOPIC, value_of(self.name, number), partition=partition)
             offsets = [TopicPartition(TOPIC, 0, number)]
             group = self.consumer.consumer_group_metadata()
             retry(lambda: producer.send_offsets_to_transaction(offsets, group, CALL_TIMEOUT_SECONDS))
+            has_reached_coordinator = True
             producer.flush(CALL_TIMEOUT_SECONDS)
 
             choice = random.random()
@@ -98,7 +100,13 @@ class TransactionalProducer:
         except KafkaException as exception:
             if not exception.args[0].txn_requires_abort():
                 raise
-        retry(lambda: producer.abort_transaction(CALL_TIMEOUT_SECONDS))
+        try:
+            retry(lambda: producer.abort_transaction(CALL_TIMEOUT_SECONDS))
+        except KafkaException as exception:
+            # A paused coordinator has not started the transaction. Kafka also rejects the abort then.
+            if has_reached_coordinator or exception.args[0].code() != KafkaError.INVALID_TXN_STATE:
+                raise
+            self.producer = None
         self.outcomes[number] = Outcome.ABORTED
 
     def suspend(self, seconds: float) -> None:
