@@ -1,6 +1,10 @@
 //! Launches RabbitMQ with its default settings, on the brokers' ports, and the Erlang port mapper
 //! (epmd) through which its nodes find each other.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+
+use anyhow::Context as _;
 use cli::cluster::Service::{Broker, Coordinator};
 
 use super::cluster::{Cluster, Member};
@@ -15,11 +19,20 @@ pub(super) async fn start(dir: &ClusterDir<'_>, nodes: u16) -> anyhow::Result<Cl
     // A clean-up script recognizes the process by this path.
     epmd.command.env("HOME", dir.root());
     let epmd = epmd.start()?;
+    write_cookie(dir)?;
     let members = (1..=nodes).map(|number| member(dir, number, nodes, &epmd_port));
     let members = members.collect::<anyhow::Result<_>>()?;
     let mut cluster = Cluster::ready(System::RabbitMq, members, Probe::Amqp).await?;
     cluster.sidecar = Some(epmd);
     Ok(cluster)
+}
+
+/// Writes the secret that the nodes share. Nodes that start together would race to generate it.
+fn write_cookie(dir: &ClusterDir<'_>) -> anyhow::Result<()> {
+    let path = dir.write(".erlang.cookie", &format!("{:032x}", rand::random::<u128>()))?;
+    // Erlang rejects a cookie that other users can read.
+    fs::set_permissions(&path, Permissions::from_mode(0o600))
+        .with_context(|| format!("cannot set the permissions of {path}"))
 }
 
 fn member(
