@@ -44,7 +44,10 @@ def until_final(send: Callable[[], Reader]) -> tuple[int, Reader]:
 
 
 class RawTransactions:
-    """A producer of version 2 whose caller chooses the epochs. `name` is its transactional ID and its topic."""
+    """A producer whose caller chooses the epochs. `name` is its transactional ID and its topic.
+
+    `produce` and `end` use version 2 of the transaction protocol.
+    """
 
     def __init__(self, bootstrap: str, name: str, timeout_ms: int = 600_000) -> None:
         self.port = int(bootstrap.rpartition(":")[2])

@@ -103,7 +103,7 @@ class TransactionalProducer:
         try:
             retry(lambda: producer.abort_transaction(CALL_TIMEOUT_SECONDS))
         except KafkaException as exception:
-            # A paused coordinator has not started the transaction. Kafka also rejects the abort then.
+            # If a fault kept the transaction from starting, the broker rejects its abort, as Kafka does.
             if has_reached_coordinator or exception.args[0].code() != KafkaError.INVALID_TXN_STATE:
                 raise
             self.producer = None
