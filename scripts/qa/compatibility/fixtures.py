@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -12,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from qa.compatibility.reads import Read, observe
-from qa.servers import Node, environment, running
+from qa.servers import TIMEOUT_SECONDS, Node, environment, running
 
 
 @dataclass
@@ -66,12 +67,23 @@ def differences(expected: Any, actual: Any, where: str) -> Iterator[str]:
         yield f"{where} is {actual!r}, expected {expected!r}"
 
 
+def compare(read: Read) -> list[str]:
+    """Repeats a read while only `pinned_bytes` differs. That field counts the log entries that a new leader appends."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while True:
+        found = list(differences(read.expected, observe(read), f"{read}: "))
+        may_settle = found and all(".pinned_bytes is " in difference for difference in found)
+        if not may_settle or time.monotonic() > deadline:
+            return found
+        time.sleep(0.05)
+
+
 def check(manifest: Path) -> list[str]:
     fixture = Fixture.load(manifest)
     failures: list[str] = []
     with opened(fixture, manifest.with_suffix(".tar.gz")):
         for read in fixture.reads:
-            failures += differences(read.expected, observe(read), f"{read}: ")
+            failures += compare(read)
         if write := fixture.write:
             result = observe(write)
             if result.get("status", 0) >= 300:
