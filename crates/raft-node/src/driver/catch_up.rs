@@ -22,6 +22,9 @@ const KEPT_LOG_BYTES: u64 = 64 << 20;
 /// The limit in multiples of the snapshot's size, if that is more. Beyond it, another snapshot is
 /// cheaper than the log.
 const KEPT_LOG_SNAPSHOTS: u64 = 2;
+/// The limit for a follower that has forwarded proposals and not stored them yet. It is higher,
+/// because a snapshot would lose their results.
+const KEPT_LOG_BYTES_FOR_RESULTS: u64 = 1 << 30;
 
 /// The backfills of this node.
 #[derive(Default)]
@@ -83,8 +86,8 @@ fn is_needed(raft: &Raft, me: NodeId, receiver: Option<NodeId>) -> bool {
 }
 
 impl Driver {
-    /// Lowers the compaction point `through`, so that the followers that are catching up can
-    /// continue from the log. A follower that is too far behind needs another snapshot instead.
+    /// Lowers the compaction point `through`, so that the followers that are catching up or that await
+    /// results can continue from the log. A follower that is too far behind needs a snapshot instead.
     pub(super) fn keep_log_for_catch_up(
         &self,
         group: GroupId,
@@ -93,9 +96,16 @@ impl Driver {
     ) -> Index {
         let Some(raft) = self.multi.group(group) else { return through };
         let max_bytes = KEPT_LOG_BYTES.max(KEPT_LOG_SNAPSHOTS * snapshot_bytes);
-        raft.catch_up_positions()
-            .filter(|position| self.disk.wal().bytes_after(group, *position) <= max_bytes)
-            .fold(through, Index::min)
+        let catching_up = raft.catch_up_positions().map(|position| (position, max_bytes));
+        let status = raft.status();
+        let awaiting_results = (status.peers.iter())
+            .filter(|peer| peer.reachable && peer.matched >= status.base)
+            .filter(|peer| self.forwards.awaits_result(group, peer))
+            .map(|peer| (peer.matched, KEPT_LOG_BYTES_FOR_RESULTS));
+        catching_up
+            .chain(awaiting_results)
+            .filter(|(position, limit)| self.disk.wal().bytes_after(group, *position) <= *limit)
+            .fold(through, |through, (position, _)| through.min(position))
     }
 
     /// Updates the running copies, once per [`REFRESH_INTERVAL`].

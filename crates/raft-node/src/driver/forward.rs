@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use consensus::{GroupId, Index, NodeId};
+use consensus::{GroupId, Index, NodeId, PeerStatus};
 use tokio::time::{Duration, Instant};
 
 use super::propose::PendingCommand;
@@ -35,6 +35,8 @@ pub(super) struct Forwards {
     /// The forwards that have no reply yet, by ID.
     in_flight: BTreeMap<u64, PendingForward>,
     late: BTreeMap<GroupId, LateReplies>,
+    /// The newest entry that this node has appended for each follower, as the leader of a group.
+    appended: BTreeMap<(GroupId, NodeId), Index>,
 }
 
 /// The replies that the former leader of a group has yet to send.
@@ -53,11 +55,25 @@ struct PendingForward {
 
 impl Forwards {
     pub(super) fn new() -> Self {
-        Self { last_id: rand::random(), in_flight: BTreeMap::new(), late: BTreeMap::new() }
+        Self {
+            last_id: rand::random(),
+            in_flight: BTreeMap::new(),
+            late: BTreeMap::new(),
+            appended: BTreeMap::new(),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
+    }
+
+    pub(super) fn note_appended(&mut self, group: GroupId, follower: NodeId, index: Index) {
+        self.appended.insert((group, follower), index);
+    }
+
+    /// Returns true if `follower` has forwarded a proposal whose entry it has not stored yet.
+    pub(super) fn awaits_result(&self, group: GroupId, follower: &PeerStatus) -> bool {
+        self.appended.get(&(group, follower.node)).is_some_and(|index| follower.matched < *index)
     }
 
     fn next_id(&mut self) -> u64 {
@@ -205,6 +221,7 @@ impl Driver {
     /// Fails the proposals in flight of a group that has stopped on this node.
     pub(super) fn fail_group_forwards(&mut self, group: GroupId) {
         self.forwards.late.remove(&group);
+        self.forwards.appended.retain(|(of, _), _| *of != group);
         let in_flight = &mut self.forwards.in_flight;
         let lost = in_flight.extract_if(.., |_, pending| pending.proposal.group == group);
         for (_, pending) in lost {

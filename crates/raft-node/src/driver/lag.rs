@@ -7,6 +7,7 @@
 //! A follower learns the result of a forwarded proposal by applying it, and a snapshot would skip the
 //! entry. The leader therefore rejects the proposals of a follower that may need a snapshot, before it
 //! appends them. This also covers a follower that does not know its lag yet, as after a pause.
+//! If a follower falls behind after the leader has appended its proposal, the leader keeps the log for it.
 
 use std::collections::BTreeMap;
 

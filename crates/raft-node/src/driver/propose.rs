@@ -295,6 +295,7 @@ impl Driver {
                 if let Ok(trace) = TraceContext::parse(&forward.trace) {
                     self.trace_entry(entry, trace);
                 }
+                self.forwards.note_appended(group, from, index);
                 let outcome = ForwardOutcome::Placed { term, index };
                 self.frame_for(from).replies.push(ForwardReply { id: forward.id, outcome });
             }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft_node::{Config, ProposeError};
 use simulator::Link;
 
-use super::backfill::{Cluster, Expected, frequent_snapshots, left_behind};
+use super::backfill::{Cluster, Expected, frequent_snapshots, left_behind, until_compacted};
 use super::{TIMEOUT, until};
 
 fn throttled(config: Config) -> Config {
@@ -36,6 +36,37 @@ fn proposal_of_lagging_follower_is_not_applied_and_its_copy_is_reported() {
             follower.lag().is_none() && cluster.groups(2).local_copies().is_empty()
         })
         .await;
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn follower_gets_result_of_its_proposal_although_leader_takes_several_snapshots() {
+    simulator::test(async |world| {
+        let (cluster, groups) = Cluster::of(&world, 0).await;
+        let mut expected = Expected::default();
+        expected.put(&groups[2], 10).await;
+        let leader = &cluster.slots[0].machine;
+        let follower = &cluster.slots[2].machine;
+        world.set_link(leader, follower, Link::megabits(20));
+        // These entries fill the replication window, so the leader cannot send the follower's entry yet.
+        for _ in 0..12 {
+            expected.put(&groups[0], 800_000).await;
+        }
+        let mut forwarded = Expected::default();
+        let overtake = async {
+            for _ in 0..100 {
+                expected.put(&groups[0], 10).await;
+            }
+        };
+        tokio::join!(forwarded.put(&groups[2], 10), overtake);
+
+        // The follower now awaits no result, so the leader compacts as usual.
+        let behind = groups[0].status().await.unwrap().commit;
+        for _ in 0..60 {
+            expected.put(&groups[0], 10).await;
+        }
+        until_compacted(&groups[..1], behind).await;
         cluster.end().await;
     });
 }
