@@ -20,6 +20,7 @@ mod garbage;
 mod hash_index;
 mod integrity;
 mod metadata;
+mod options;
 mod page_cache;
 mod partial;
 mod pinned_table;
@@ -40,8 +41,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use chassis::problem::chain;
-use fjall::config::PartitioningPolicy;
-use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions};
+use fjall::{AbstractTree as _, Database, Keyspace};
 use mutex::{Mutex, MutexGuard, RwLock};
 use replication::command::Record;
 use replication::digest::Sum;
@@ -51,6 +51,7 @@ use self::dirty::Update;
 pub(crate) use self::garbage::GARBAGE_INTERVAL;
 use self::garbage::Garbage;
 use self::metadata::{LiveSize, META, Metadata};
+use self::options::keyspace_options;
 use self::reclaim::Compaction;
 use self::scan_time::ScanTime;
 use self::slot::Slot;
@@ -112,20 +113,6 @@ struct OpenDatabase {
     is_rewriting: AtomicBool,
 }
 
-/// Returns the options of a new keyspace. fjall stores them, so an existing one keeps its own.
-///
-/// Every write reads the previous record of its key. The filter and the index of a whole table are
-/// about 1 MiB, so those of a large store would evict each other from the cache, and a read would
-/// load both. Below level 0, where they are pinned, they are therefore partitioned into blocks of
-/// 4 KiB.
-fn keyspace_options() -> KeyspaceCreateOptions {
-    let below_level_0 = || PartitioningPolicy::new([false, true]);
-    KeyspaceCreateOptions::default()
-        .max_memtable_size(CHECKPOINT_BYTES)
-        .filter_block_partitioning_policy(below_level_0())
-        .index_block_partitioning_policy(below_level_0())
-}
-
 impl OpenDatabase {
     /// Opens the database and reads its metadata.
     fn new(
@@ -154,7 +141,7 @@ impl OpenDatabase {
             }
             opened => opened?,
         };
-        let keyspace = database.keyspace("state", keyspace_options)?;
+        let keyspace = database.keyspace("state", || keyspace_options(CHECKPOINT_BYTES))?;
         directories::sync_keyspace_names(dir)?;
         let metadata = Metadata::read(&database.snapshot(), &keyspace)?;
         let metadata = metadata.unwrap_or_else(|| Metadata::empty(group));
