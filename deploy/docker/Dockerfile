@@ -3,7 +3,7 @@
 # It compiles no other service. All images share one layer with the compiled dependencies.
 # Without a registry, `scripts/images --compile` runs this file on locally built base images.
 
-ARG BUILD_BASE=rust:1.95-slim-bookworm
+ARG BUILD_BASE=rust:1.100-slim-bookworm
 ARG RUNTIME_BASE=gcr.io/distroless/cc-debian12:nonroot
 
 # The workspace with empty source files, which an edit of the code does not change.

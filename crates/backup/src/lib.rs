@@ -120,7 +120,6 @@ enum Command {
 }
 
 /// Parses the command line and executes the command.
-#[must_use]
 pub fn run() -> ExitCode {
     let line: Vec<_> = std::env::args_os().collect();
     let Args { command, secrets_dir, mut shared } = Args::parse_from(&line);

@@ -152,7 +152,7 @@ async fn kill_leader<W: Workload>(
 
 async fn write<W: Workload>(workload: &W, endpoints: &[Endpoint], acks: &AckLog) {
     let mut client = FailoverClient::new(endpoints, W::ATTEMPT_TIMEOUT);
-    for number in W::FIRST_NUMBER.. {
+    for number in W::FIRST_NUMBER..u64::MAX {
         let request = workload.write_request(number);
         let mut sent = Instant::now();
         if W::RETRIES_WRITES {

@@ -87,7 +87,6 @@ enum BenchCommand {
 }
 
 /// Parses the command line and runs the benchmark that it names.
-#[must_use]
 pub fn run() -> ExitCode {
     let Args { global, command } = Args::parse();
     cli::block_on(async {

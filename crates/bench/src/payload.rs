@@ -6,7 +6,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::{GeneralPurpose, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 /// Width of the number that [`stamped`] writes. It is a multiple of 3, so the number can be
 /// decoded on its own from a base64-encoded value.

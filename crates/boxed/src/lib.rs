@@ -11,8 +11,8 @@ use proc_macro::TokenStream;
 use quote::quote;
 use syn::visit_mut::{self, VisitMut};
 use syn::{
-    Attribute, Block, Lifetime, ParenthesizedGenericArguments, Receiver, ReturnType, Signature,
-    Token, TypeReference, Visibility, parse_macro_input, parse_quote,
+    Attribute, Block, Lifetime, ParenthesizedGenericArguments, Receiver, ReceiverKind, ReturnType,
+    Signature, Token, TypeReference, Visibility, parse_macro_input, parse_quote,
 };
 
 /// Makes an `async fn` return a boxed future. It also applies to the methods of a trait.
@@ -77,7 +77,7 @@ impl ElidedLifetimes {
 
 impl VisitMut for ElidedLifetimes {
     fn visit_receiver_mut(&mut self, receiver: &mut Receiver) {
-        if let Some((_, lifetime)) = &mut receiver.reference {
+        if let ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
             lifetime.get_or_insert_with(|| self.name());
         }
         visit_mut::visit_receiver_mut(self, receiver);

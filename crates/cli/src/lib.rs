@@ -65,7 +65,6 @@ use std::process::ExitCode;
 pub use args::GlobalArgs;
 
 /// Parses the command line and executes the command.
-#[must_use]
 pub fn run() -> ExitCode {
     let line = commands::bench::forward_help(std::env::args_os().collect());
     block_on(dispatch::run(args::Args::from_line(&line)))

@@ -91,7 +91,7 @@ impl Table {
 
     fn with_header(header: Vec<&str>) -> Self {
         let mut table = comfy_table::Table::new();
-        table.load_preset(presets::NOTHING).set_header(header);
+        table.load_style(presets::NOTHING).set_header(header);
         for column in table.column_iter_mut() {
             column.set_padding((0, 2));
         }

@@ -11,7 +11,7 @@ pub(crate) struct AnyCertificate(Vec<SignatureScheme>);
 
 impl AnyCertificate {
     pub(crate) fn new() -> Self {
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = tls_provider::ring();
         Self(provider.signature_verification_algorithms.supported_schemes())
     }
 }

@@ -140,7 +140,7 @@ mod tests {
         key: &str,
         version: &'static SupportedProtocolVersion,
     ) -> bool {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         let chain = vec![CertificateDer::from_pem_slice(presented.as_bytes()).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         let key = provider.key_provider.load_private_key(key).unwrap();

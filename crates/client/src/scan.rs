@@ -36,7 +36,6 @@ where
 impl Coordinator {
     /// Streams the keys that start with `prefix`, in byte order and all as of one revision. Fails
     /// with `compacted` if that revision is compacted before the last page.
-    #[must_use]
     pub fn scan(&self, prefix: &[u8]) -> BoxStream<'static, Result<KeyValue, Error>> {
         let coordinator = self.clone();
         let prefix = prefix.to_vec();
@@ -50,7 +49,6 @@ impl Coordinator {
 impl Replica {
     /// Streams the keys that start with `prefix`, in byte order. The pages are not one snapshot: a
     /// concurrent write may or may not appear.
-    #[must_use]
     pub fn scan(
         &self,
         prefix: &[u8],
@@ -70,7 +68,6 @@ impl Replica {
 impl Broker {
     /// Streams the messages of a topic from the position in `read`, until a page is empty.
     /// `read.limit` is the page size.
-    #[must_use]
     pub fn scan(&self, topic: &str, read: &Read) -> BoxStream<'static, Result<Message, Error>> {
         let broker = self.clone();
         let topic = topic.to_owned();

@@ -238,7 +238,7 @@ impl TlsConfig {
 }
 
 fn builder(roots: Arc<RootCertStore>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ClientConfig::builder_with_provider(Arc::new(tls_provider::ring()))
         .with_safe_default_protocol_versions()
         .expect("the crypto provider supports TLS 1.2 and 1.3")
         .with_root_certificates(roots)

@@ -189,6 +189,6 @@ mod tests {
         for number in 60..300 {
             bits.insert(number);
         }
-        assert_eq!(bits.ranges(), [60..=299]);
+        assert_eq!(bits.ranges(), [RangeInclusive::new(60, 299)]);
     }
 }

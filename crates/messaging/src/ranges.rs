@@ -172,7 +172,7 @@ mod tests {
         assert_eq!((ranges.insert(MAX, MAX), ranges.insert(MAX - 2, MAX)), (1, 2));
         assert_eq!((ranges.insert(MAX, MAX), ranges.insert(0, 0)), (0, 1));
         assert_eq!((ranges.remove_below(0), ranges.remove_below(MAX)), (0, 3));
-        assert!(ranges.iter().eq([MAX..=MAX]) && ranges.meets(0, MAX));
+        assert!(ranges.iter().eq(std::iter::once(MAX..=MAX)) && ranges.meets(0, MAX));
         ranges.remove(0, MAX);
         assert!(ranges.is_empty());
     }

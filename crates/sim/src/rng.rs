@@ -2,20 +2,20 @@
 
 use std::ops::Range;
 
-use rand::rngs::StdRng;
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha12Rng;
 
 /// A deterministic random number generator: the same seed yields the same sequence.
 #[derive(Clone, Debug)]
 pub struct Rng {
-    inner: StdRng,
+    inner: ChaCha12Rng,
 }
 
 impl Rng {
     /// Creates a generator from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self { inner: StdRng::seed_from_u64(seed) }
+        Self { inner: ChaCha12Rng::seed_from_u64(seed) }
     }
 
     /// Derives an independent generator, so that an extra draw in one component does not shift the

@@ -32,7 +32,6 @@ pub use raft_node::InitialState;
 pub use start::start;
 
 /// Runs `quartet-broker`. It is in the library so that the start future is compiled only once.
-#[must_use]
 pub fn run() -> ExitCode {
     let args = ProcessArgs::current();
     broker_admin::run_subcommand(&args.arguments, extract::run)

@@ -13,7 +13,7 @@ use argon2::{Algorithm, Argon2, Params, Version};
 use chassis::auth::{AuthFailureLimit, constant_time_eq};
 use chassis::clock::Clock;
 use mutex::{Mutex, MutexGuard};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Semaphore, mpsc};

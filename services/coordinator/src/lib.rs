@@ -94,7 +94,6 @@ use subscriptions::Subscriptions;
 use watch::notify::Publisher;
 
 /// Runs `quartet-coordinator` with the arguments and environment of the process.
-#[must_use]
 pub fn run() -> ExitCode {
     command_line::run(|args| {
         chassis::run_checked_service(args, config::check_dns_addresses, start_service)

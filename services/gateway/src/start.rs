@@ -63,7 +63,6 @@ use crate::upstream::{UpstreamSettings, Upstreams, node_monitor};
 const SITES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs `quartet-gateway` with the arguments and environment of this process.
-#[must_use]
 pub fn run() -> ExitCode {
     chassis::run_service(chassis::ProcessArgs::current(), start_service)
 }

@@ -125,7 +125,6 @@ use survey::{Survey, SurveyTask};
 use view::{RoleState, View};
 
 /// `main` of `quartet-replica`.
-#[must_use]
 pub fn run() -> ExitCode {
     let args = ProcessArgs::current();
     if args.arguments.get(1).is_some_and(|first| first == "restore") {

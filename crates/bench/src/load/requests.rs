@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::{Method, Request, header};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::connection::Response;

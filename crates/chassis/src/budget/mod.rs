@@ -167,7 +167,7 @@ impl Budget {
     /// Adds `more` bytes to a charge of `charged` bytes, if its tier allows that.
     fn acquire(&self, charged: u64, more: u64, tier: Tier) -> bool {
         let add = |used: u64| self.admits(used, charged, more, tier).then(|| used + more);
-        self.0.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.0.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     fn release(&self, bytes: u64) {

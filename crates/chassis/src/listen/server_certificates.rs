@@ -238,7 +238,7 @@ mod tests {
         let key = KeyPair::generate_for(algorithm).unwrap();
         let chain = vec![parameters.self_signed(&key).unwrap().der().clone()];
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = tls_provider::ring();
         ServerCertificate::new(CertifiedKey::from_der(chain, key, &provider).unwrap())
     }
 

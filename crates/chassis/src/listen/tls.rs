@@ -451,7 +451,7 @@ fn server_certificate(
     let chain = certificate.certificates(&contents.certificate)?;
     let der = PrivateKeyDer::from_pem_slice(&contents.key)
         .map_err(|source| key.malformed("private key", source))?;
-    let certified = CertifiedKey::from_der(chain, der, &rustls::crypto::ring::default_provider());
+    let certified = CertifiedKey::from_der(chain, der, &tls_provider::ring());
     certified.map(ServerCertificate::new).map_err(|source| {
         let path = certificate.path.clone();
         TlsError::Unusable {
@@ -519,7 +519,7 @@ impl Files {
         policy: &TlsPolicy,
         certificates: Resolver,
     ) -> Result<Arc<ServerConfig>, TlsError> {
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = tls_provider::ring();
         provider.cipher_suites.retain(|suite| policy.allows_suite(*suite));
         let mut versions = rustls::ALL_VERSIONS.to_vec();
         versions.retain(|version| {

@@ -116,7 +116,7 @@ fn over_tls(
     stream: TcpStream,
     certificate: Option<&CertificateFiles>,
 ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
-    let provider = Arc::new(crypto::ring::default_provider());
+    let provider = Arc::new(tls_provider::ring());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("the crypto provider supports TLS 1.2 and 1.3")

@@ -94,7 +94,7 @@ impl Ca {
     ) -> Option<CipherSuite> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.der().clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         let config = ClientConfig::builder_with_provider(provider);
         let config =
             config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);

@@ -65,7 +65,7 @@ impl Authorities {
     fn version(&self, system: &RootCertStore) -> Version {
         let certificates = self.current();
         let listed = certificates.to_vec();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         if self.is_pinned {
             let algorithms = provider.signature_verification_algorithms;
             let verifier = Arc::new(PinnedCertificate { pinned: listed, algorithms });

@@ -179,7 +179,7 @@ pub(super) fn is_issued_by(
     let seconds = unix_seconds().max(info.not_before).min(info.not_after);
     let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or(0)));
     let anchors: Vec<_> = authorities.iter().flat_map(webpki::anchor_from_trusted_cert).collect();
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = tls_provider::ring().signature_verification_algorithms.all;
     [KeyUsage::server_auth(), KeyUsage::client_auth()].into_iter().any(|usage| {
         leaf.verify_for_usage(algorithms, &anchors, intermediates, time, usage, None, None).is_ok()
     })

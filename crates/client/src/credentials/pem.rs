@@ -55,7 +55,7 @@ pub fn read_certified_key(certificate: &Path, key: &Path) -> Result<Arc<Certifie
     let chain = read_certificates(certificate)?;
     let key = PrivateKeyDer::from_pem_slice(&read_pem(key)?)
         .map_err(|error| parse_error(key, "the file contains no valid PEM private key", error))?;
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = tls_provider::ring();
     let unusable = |error: rustls::Error| {
         let problem =
             "the certificate does not match the private key, or the key type is unsupported";

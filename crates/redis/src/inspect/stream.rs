@@ -37,8 +37,8 @@ pub struct GroupSummary {
 }
 
 fn element(entry: &StreamEntry) -> Element {
-    let pairs = entry.fields.chunks_exact(2);
-    let fields = pairs.map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+    let (pairs, _) = entry.fields.as_chunks();
+    let fields = pairs.iter().map(|[field, value]| (field.clone(), value.clone())).collect();
     Element { id: Some(entry.id.to_string()), fields, ..Element::default() }
 }
 

@@ -160,7 +160,7 @@ impl AdaptiveLimit {
         // An idle service admits at least one call of any priority.
         let limit = (limit / 1000).max(1) as u32;
         let increment = |in_flight| (in_flight < limit).then_some(in_flight + 1);
-        match self.in_flight.fetch_update(AcqRel, Acquire, increment) {
+        match self.in_flight.try_update(AcqRel, Acquire, increment) {
             Ok(previous) => {
                 if self.peak.load(Relaxed) <= previous {
                     self.peak.fetch_max(previous + 1, Relaxed);

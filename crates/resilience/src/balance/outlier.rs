@@ -145,7 +145,7 @@ impl OutlierDetector {
                 }
                 _ => {
                     let decrement = |multiplier: u32| Some(multiplier.saturating_sub(1));
-                    let _ = stats.multiplier.fetch_update(AcqRel, Acquire, decrement);
+                    let _ = stats.multiplier.try_update(AcqRel, Acquire, decrement);
                 }
             }
         }

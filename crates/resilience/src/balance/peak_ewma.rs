@@ -142,7 +142,7 @@ impl Load {
             let new = if may_jump && seconds > old * decay { seconds } else { average };
             Some(pack(new, tick.max(since)))
         };
-        let _ = self.estimate.0.fetch_update(Relaxed, Relaxed, blend);
+        let _ = self.estimate.0.try_update(Relaxed, Relaxed, blend);
     }
 
     /// Returns the fraction of an estimate that remains after decaying from `since` to `tick`.

@@ -58,7 +58,7 @@ impl PermitCounter {
     /// Acquires a permit, or returns `None` if all are in use.
     pub fn try_enter(&self) -> Option<CountedPermit<'_>> {
         let increment = |taken| (taken < self.max).then_some(taken + 1);
-        self.taken.fetch_update(AcqRel, Acquire, increment).ok().map(|_| CountedPermit(self))
+        self.taken.try_update(AcqRel, Acquire, increment).ok().map(|_| CountedPermit(self))
     }
 
     /// Returns the number of permits in use.

@@ -90,14 +90,13 @@ impl RateLimit {
     pub fn overdraw(&self, permits: u64, now: Instant) {
         let now = self.gcra.steps(now);
         let cost = permits.saturating_mul(STEPS_PER_PERMIT);
-        let _ =
-            self.tat.fetch_update(AcqRel, Acquire, |tat| Some(tat.max(now).saturating_add(cost)));
+        let _ = self.tat.try_update(AcqRel, Acquire, |tat| Some(tat.max(now).saturating_add(cost)));
     }
 
     /// Returns `permits` that were taken and not needed. No more than the burst becomes available.
     pub fn refund(&self, permits: u64) {
         let cost = permits.saturating_mul(STEPS_PER_PERMIT);
-        let _ = self.tat.fetch_update(AcqRel, Acquire, |tat| Some(tat.saturating_sub(cost)));
+        let _ = self.tat.try_update(AcqRel, Acquire, |tat| Some(tat.saturating_sub(cost)));
     }
 
     /// Returns the time until the permits that were taken beyond the burst have accrued.

@@ -295,7 +295,7 @@ impl Credentials {
 
     /// A collector with this certificate. With `client_ca`, it requires a client certificate.
     fn serve(&self, client_ca: Option<&Self>) -> Collector {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         let clients = client_ca.map_or_else(WebPkiClientVerifier::no_client_auth, |ca| {
             let mut roots = RootCertStore::empty();
             roots.add(ca.certificate.der().clone()).unwrap();

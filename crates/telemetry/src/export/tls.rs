@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -46,7 +46,7 @@ impl TlsSettings {
     }
 
     pub(super) fn into_http(self) -> Result<ClientConfig, Error> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(tls_provider::ring()))
             .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(self.verifier);
@@ -76,7 +76,7 @@ impl ClientIdentity {
         let chain = certificates(certificate_file, &chain_pem)?;
         let key = PrivateKeyDer::from_pem_slice(&key_pem)
             .map_err(|_error| unusable(key_file, "it holds no unencrypted private key in PEM"))?;
-        CertifiedKey::from_der(chain.clone(), key.clone_key(), &ring::default_provider()).map_err(
+        CertifiedKey::from_der(chain.clone(), key.clone_key(), &tls_provider::ring()).map_err(
             |error| {
                 unusable(key_file, format!("it does not match the client certificate: {error}"))
             },
@@ -133,7 +133,7 @@ impl Verifier {
         {
             return Err(unusable(file, "it holds no valid X.509 certificate"));
         }
-        let algorithms = ring::default_provider().signature_verification_algorithms;
+        let algorithms = tls_provider::ring().signature_verification_algorithms;
         Ok(Self { roots, trusted, algorithms })
     }
 }

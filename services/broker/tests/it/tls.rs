@@ -27,7 +27,7 @@ async fn returned_urls_use_scheme_of_listener() {
 
     let mut roots = RootCertStore::empty();
     roots.add(generated.cert.der().clone()).unwrap();
-    let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls_provider::ring());
     let client_config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -421,7 +421,8 @@ mod tests {
     #[test]
     fn branch_page_that_is_its_own_child_is_rejected() {
         let mut snapshot = SNAPSHOTS[0].to_vec();
-        for page in snapshot.chunks_exact_mut(PAGE_BYTES).filter(|page| page[8..10] == [1, 0]) {
+        let (pages, _) = snapshot.as_chunks_mut::<PAGE_BYTES>();
+        for page in pages.iter_mut().filter(|page| page[8..10] == [1, 0]) {
             page.copy_within(..8, 24);
         }
         let error = import(&snapshot, OPTIONS).err().unwrap();

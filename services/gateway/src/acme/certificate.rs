@@ -32,7 +32,7 @@ impl Certificate {
             return Err("an intermediate certificate is malformed".to_owned());
         }
         let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| "it has no private key")?;
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = tls_provider::ring();
         let key = CertifiedKey::from_der(chain, key, &provider)
             .map_err(|_| "it does not match the private key")?;
         Ok(Self { key: Arc::new(key), not_after_ms })

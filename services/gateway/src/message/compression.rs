@@ -12,7 +12,7 @@ use crate::message::body::{BoxBody, boxed};
 use crate::message::headers::text;
 
 /// Smaller responses fit in one packet without compression.
-const MIN_BYTES: u16 = 1024;
+const MIN_BYTES: u64 = 1024;
 
 /// Compresses a response according to the request's `Accept-Encoding`. Images, event streams and
 /// compressed responses are left unchanged.
@@ -25,6 +25,7 @@ pub(crate) async fn compressed(
     }
     let mut request = Request::new(());
     request.headers_mut().insert(ACCEPT_ENCODING, accepted);
+    let status = response.status();
     let mut response = Some(response);
     let service = service_fn(move |_| {
         let response = response.take().expect("oneshot calls the service once");
@@ -33,6 +34,9 @@ pub(crate) async fn compressed(
     let predicate = DefaultPredicate::new().and(SizeAbove::new(MIN_BYTES));
     let Ok(response) = Compression::new(service).compress_when(predicate).oneshot(request).await;
     let mut response = response.map(boxed);
+    // tower-http sets 406 if the client accepts no encoding. That would hide the outcome of a request
+    // that the upstream has already executed.
+    *response.status_mut() = status;
     if response.headers().contains_key(CONTENT_ENCODING) {
         weaken_etag(response.headers_mut());
     }

@@ -2,7 +2,7 @@
 
 use client::broker::CaptureSpec;
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::context::NodeReader;
 use super::page::live;
@@ -11,16 +11,16 @@ use super::{format, notation};
 const TITLE: &str = "Captured live subjects";
 
 /// The section is hidden unless the topic or queue at `path` has a capture.
-pub(super) async fn section(broker: &NodeReader<'_>, path: &str, delete_button: Markup) -> Markup {
+pub(super) async fn section(broker: &NodeReader<'_>, path: &str, delete_button: Html) -> Html {
     let content = match broker.get::<CaptureSpec>(&format!("{path}/capture")).await {
         Ok(capture) => facts(&capture, &delete_button),
-        Err(problem) if problem.details().status == StatusCode::NOT_FOUND => Markup::default(),
+        Err(problem) if problem.details().status == StatusCode::NOT_FOUND => Html::default(),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     live("capture", TITLE, &content)
 }
 
-fn facts(capture: &CaptureSpec, delete_button: &Markup) -> Markup {
+fn facts(capture: &CaptureSpec, delete_button: &Html) -> Html {
     let patterns = html! {
         @for pattern in &capture.subjects { div { (notation::name(pattern)) } }
     };
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn pattern_is_text() {
-        let page = facts(&CaptureSpec::new(["<b>.>"]), &Markup::default()).into_string();
+        let page = facts(&CaptureSpec::new(["<b>.>"]), &Html::default()).into_string();
         assert!(page.contains("&lt;b&gt;.&gt;"), "{page}");
     }
 }

@@ -1,6 +1,6 @@
 //! Line charts, rendered as SVG.
 
-use maud::{Markup, PreEscaped};
+use maud::Html;
 use plotters::prelude::*;
 
 const WIDTH: u32 = 400;
@@ -14,7 +14,7 @@ const GRID: RGBColor = RGBColor(128, 128, 128);
 pub(super) type Line<'a> = (&'a str, Vec<(f64, f64)>);
 
 /// Renders a time series chart with a legend, or a placeholder until a line has two points.
-pub(super) fn over_time(title: &str, lines: &[Line<'_>]) -> Markup {
+pub(super) fn over_time(title: &str, lines: &[Line<'_>]) -> Html {
     let has_data = lines.iter().any(|(_, points)| points.len() > 1);
     maud::html! {
         figure {
@@ -25,7 +25,7 @@ pub(super) fn over_time(title: &str, lines: &[Line<'_>]) -> Markup {
                 }
             }
             @match draw(title, lines).filter(|_| has_data) {
-                Some(svg) => (PreEscaped(svg)),
+                Some(svg) => (Html::from_already_escaped(svg)),
                 None => p.quiet { "Collecting samples…" },
             }
         }

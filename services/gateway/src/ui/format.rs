@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use api::broker::Retry;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::value::RawValue;
 
 /// Number of characters that a collapsed payload shows.
@@ -146,18 +146,14 @@ pub(super) fn backoff(Retry { initial_ms, max_ms, delays_ms }: &Retry) -> String
 }
 
 /// Renders the number of replicas that exist. A cluster with too few brokers has fewer than `wanted`.
-pub(super) fn replicas(actual: &str, wanted: u32) -> Markup {
+pub(super) fn replicas(actual: &str, wanted: u32) -> Html {
     let target = format!("The target is {wanted}, with at most one replica on each broker");
     let title = (wanted.to_string() != actual).then_some(target);
     html! { span title=[title] { (actual) } }
 }
 
 /// Renders up to `max` items, separated by commas, and the number of the others.
-pub(super) fn first_few<'a, T>(
-    items: &'a [T],
-    max: usize,
-    render: impl Fn(&'a T) -> Markup,
-) -> Markup {
+pub(super) fn first_few<'a, T>(items: &'a [T], max: usize, render: impl Fn(&'a T) -> Html) -> Html {
     html! {
         @if items.is_empty() { "–" }
         @for (index, item) in items.iter().take(max).enumerate() { @if index > 0 { ", " } (render(item)) }
@@ -186,17 +182,17 @@ impl Tone {
 }
 
 /// A status label.
-pub(super) fn badge(tone: Tone, text: &str) -> Markup {
+pub(super) fn badge(tone: Tone, text: &str) -> Html {
     html! { span.badge.(tone.class()) { (text) } }
 }
 
 /// Renders a term and its value for a `dl` element.
-pub(super) fn fact(name: &str, value: &Markup) -> Markup {
+pub(super) fn fact(name: &str, value: &Html) -> Html {
     html! { div { dt { (name) } dd { (value) } } }
 }
 
 /// Renders a message payload with [`expandable`].
-pub(super) fn payload(key: &str, data: Option<&RawValue>, data_base64: Option<&str>) -> Markup {
+pub(super) fn payload(key: &str, data: Option<&RawValue>, data_base64: Option<&str>) -> Html {
     let text = match (data, data_base64) {
         (Some(data), _) => {
             serde_json::from_str(data.get()).unwrap_or_else(|_| data.get().to_owned())
@@ -213,7 +209,7 @@ pub(super) fn is_long(text: &str) -> bool {
 }
 
 /// Renders a text, collapsed to its start if it is long. `key` must be unique on the page.
-pub(super) fn expandable(key: &str, text: &str) -> Markup {
+pub(super) fn expandable(key: &str, text: &str) -> Html {
     if !is_long(text) {
         return html! { code.data { (text) } };
     }
@@ -227,7 +223,7 @@ pub(super) fn expandable(key: &str, text: &str) -> Markup {
 }
 
 /// Renders a text with its line breaks. A very long one is cut.
-pub(super) fn block(text: &str) -> Markup {
+pub(super) fn block(text: &str) -> Html {
     let shown: String = text.chars().take(EXPANDED_CHARS).collect();
     html! { pre { (shown) @if shown.len() < text.len() { "…" } } }
 }

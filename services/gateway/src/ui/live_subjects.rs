@@ -5,7 +5,7 @@ use chassis::extract::Query;
 use chassis::problem::Problem;
 use client::broker::{LivePublishResponse, LiveSubscription, LiveSubscriptionList};
 use http::{Method, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::context::{PageContext, Payload};
 use super::form::Form;
@@ -40,7 +40,7 @@ pub(super) async fn list(
     };
     let main = html! {
         h1 { "Live subjects" }
-        (pager.filter_form("Pattern contains", &Markup::default()))
+        (pager.filter_form("Pattern contains", &Html::default()))
         (live("subscriptions", "Subscriptions by pattern", &content))
         @if context.shows_actions() {
             h2 { "Publish a message" }
@@ -65,7 +65,7 @@ async fn read_pages(context: &PageContext) -> Result<Vec<LiveSubscriptionList>, 
     }
 }
 
-fn table(subscriptions: &[LiveSubscription]) -> Markup {
+fn table(subscriptions: &[LiveSubscription]) -> Html {
     html! {
         table {
             thead { tr { th { "Pattern" } th { "Queue group" } th { "Broker" } th.number { "Subscribers" } } }

@@ -8,7 +8,7 @@ use chassis::extract::Query;
 use chassis::problem::Problem;
 use http::HeaderValue;
 use http::header::SET_COOKIE;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::form::Form;
 use super::page::{render_page, see_other};
@@ -16,7 +16,7 @@ use crate::routing::table::DASHBOARD;
 
 const COOKIE_MAX_AGE_SECONDS: u32 = 12 * 3_600;
 
-pub(super) fn sign_in_form() -> Markup {
+pub(super) fn sign_in_form() -> Html {
     html! {
         form method="post" action="/ui/login" {
             label { "Token" input type="password" name="token" autocomplete="current-password" required; }

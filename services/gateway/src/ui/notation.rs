@@ -14,7 +14,7 @@
 use std::fmt::Write as _;
 
 use http::Uri;
-use maud::{Markup, html};
+use maud::{Html, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 /// Everything but the unreserved characters of RFC 3986.
@@ -124,12 +124,12 @@ pub(super) fn unescaped(mut text: &[u8]) -> Vec<u8> {
 }
 
 /// Renders a name in the notation, with its spaces intact.
-pub(super) fn name(bytes: impl AsRef<[u8]>) -> Markup {
+pub(super) fn name(bytes: impl AsRef<[u8]>) -> Html {
     html! { span.typed { (escaped(bytes.as_ref())) } }
 }
 
 /// Like [`name`], with a dash for a missing name.
-pub(super) fn optional_name(bytes: Option<impl AsRef<[u8]>>) -> Markup {
+pub(super) fn optional_name(bytes: Option<impl AsRef<[u8]>>) -> Html {
     html! { @if let Some(bytes) = bytes { (name(bytes)) } @else { "–" } }
 }
 

@@ -6,7 +6,7 @@ use chassis::Caller;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use serde::Deserialize;
 
 use super::notation::{self, escaped, link};
@@ -114,7 +114,7 @@ pub(super) struct FlashQuery {
 }
 
 impl FlashQuery {
-    fn render(&self) -> Option<Markup> {
+    fn render(&self) -> Option<Html> {
         let count = self.count.unwrap_or_default();
         let text = match self.done? {
             FormOutcome::Created => "Created.".to_owned(),
@@ -149,7 +149,7 @@ impl FlashQuery {
 pub(super) type Flash = Query<FlashQuery>;
 
 /// Renders a page. The menu highlights the entry with which `title` starts.
-pub(super) fn render_page(title: &str, Query(flash): &Flash, main: &Markup) -> Response {
+pub(super) fn render_page(title: &str, Query(flash): &Flash, main: &Html) -> Response {
     respond(StatusCode::OK, title, &html! { @if let Some(done) = flash.render() { (done) } (main) })
 }
 
@@ -168,7 +168,7 @@ pub(crate) fn error_page(details: &ProblemDetails) -> Response {
     respond(status, &details.title, &main)
 }
 
-fn respond(status: StatusCode, title: &str, main: &Markup) -> Response {
+fn respond(status: StatusCode, title: &str, main: &Html) -> Response {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -202,7 +202,7 @@ fn respond(status: StatusCode, title: &str, main: &Markup) -> Response {
     (status, headers, page.into_string()).into_response()
 }
 
-fn menu(title: &str) -> Markup {
+fn menu(title: &str) -> Html {
     html! {
         nav.menu aria-label="Pages" {
             @for group in MENU {
@@ -220,7 +220,7 @@ fn menu(title: &str) -> Markup {
 }
 
 /// Renders a 403 for a list of keys, with links to the prefixes that the user's token may read.
-pub(super) fn outside_prefixes(problem: &Problem, caller: &Caller) -> Markup {
+pub(super) fn outside_prefixes(problem: &Problem, caller: &Caller) -> Html {
     html! {
         p.problem { (problem.details().detail) }
         p.quiet {
@@ -232,28 +232,33 @@ pub(super) fn outside_prefixes(problem: &Problem, caller: &Caller) -> Markup {
     }
 }
 
+/// Returns true if a fragment renders nothing. maud gives access only to the text of an owned fragment.
+pub(super) fn is_empty(fragment: &Html) -> bool {
+    fragment.clone().into_string().is_empty()
+}
+
 /// Renders a section that the script refreshes. `id` must be unique on the page.
 ///
 /// A section without content is hidden. It stays in the page, so that a refresh can fill it.
-pub(super) fn live(id: &str, title: &str, content: &Markup) -> Markup {
+pub(super) fn live(id: &str, title: &str, content: &Html) -> Html {
     html! {
-        @if content.0.is_empty() { section id=(id) data-live hidden {} }
+        @if is_empty(content) { section id=(id) data-live hidden {} }
         @else { section id=(id) data-live { h2 { (title) } (content) } }
     }
 }
 
 /// Renders the heading of a resource's page, with the button that deletes the resource.
-pub(super) fn heading(title: &Markup, delete_button: &Markup) -> Markup {
+pub(super) fn heading(title: &Html, delete_button: &Html) -> Html {
     html! { div.heading { h1 { (title) } (delete_button) } }
 }
 
 /// Renders the header of the column of buttons, which only a screen reader announces.
-pub(super) fn actions_header() -> Markup {
+pub(super) fn actions_header() -> Html {
     html! { th { span.unseen { "Actions" } } }
 }
 
 /// A warning on pages that show the gateway's copy of the coordinator's data.
-pub(super) fn outdated_copy() -> Markup {
+pub(super) fn outdated_copy() -> Html {
     html! { p.problem { "The gateway is not connected to the coordinator. This is the last known state." } }
 }
 

@@ -1,6 +1,6 @@
 //! Filtering, sorting and pagination of lists that the gateway holds in full.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::format;
@@ -32,7 +32,7 @@ impl Pager {
     }
 
     /// Renders the header of a column, as a link that sorts the list by it.
-    pub(super) fn header(&self, label: &str, order: Order) -> Markup {
+    pub(super) fn header(&self, label: &str, order: Order) -> Html {
         let is_name = order == Order::Name;
         let direction = if is_name { "ascending" } else { "descending" };
         let url = link("", &[("filter", &self.filter), ("sort", order.parameter())]);
@@ -45,7 +45,7 @@ impl Pager {
     }
 
     /// Renders the form of the filter. `hidden_fields` are the other parameters of the page.
-    pub(super) fn filter_form(&self, label: &str, hidden_fields: &Markup) -> Markup {
+    pub(super) fn filter_form(&self, label: &str, hidden_fields: &Html) -> Html {
         html! {
             form.row method="get" {
                 (hidden_fields)
@@ -58,12 +58,12 @@ impl Pager {
 
     /// Returns the rows of the page and the links to its neighbors. A page number beyond the end
     /// selects the last page, because a list can shrink between two requests.
-    pub(super) fn select<'a, T>(&self, rows: &'a [T]) -> (&'a [T], Markup) {
+    pub(super) fn select<'a, T>(&self, rows: &'a [T]) -> (&'a [T], Html) {
         self.select_on("", rows)
     }
 
     /// Like [`Self::select`], for a page whose `url` has parameters of its own.
-    pub(super) fn select_on<'a, T>(&self, url: &str, rows: &'a [T]) -> (&'a [T], Markup) {
+    pub(super) fn select_on<'a, T>(&self, url: &str, rows: &'a [T]) -> (&'a [T], Html) {
         let first_page = link(url, &[("filter", &self.filter), ("sort", self.sort.parameter())]);
         let page_url = |page: usize| link(&first_page, &[("page", &page.to_string())]);
         let pages = rows.len().div_ceil(PAGE_ROWS).max(1);

@@ -5,7 +5,7 @@ use axum::response::Response;
 use chassis::problem::Problem;
 use diagnosis::describe;
 use erased::{SortErased as _, join_all};
-use maud::{Markup, html};
+use maud::{Html, html};
 use percent_encoding::percent_decode_str;
 use telemetry::trace::WithContext as _;
 
@@ -77,7 +77,7 @@ fn throttled(context: &PageContext, node: &str, metrics: &str) -> Vec<Throttled>
     rows
 }
 
-fn table(rows: &[Throttled], failures: &[String]) -> Markup {
+fn table(rows: &[Throttled], failures: &[String]) -> Html {
     html! {
         @if rows.is_empty() {
             p.quiet { "No node has throttled a client since it started." }

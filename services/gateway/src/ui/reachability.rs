@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api::gateway::{EndpointHealth, EndpointView};
 use erased::{SortErased as _, join_all};
-use maud::Markup;
+use maud::Html;
 use telemetry::trace::WithContext as _;
 use tokio::net::TcpStream;
 
@@ -39,7 +39,7 @@ impl EndpointState {
         !matches!(self, Self::Unreachable | Self::Ejected)
     }
 
-    pub(super) fn badge(self) -> Markup {
+    pub(super) fn badge(self) -> Html {
         match self {
             Self::Healthy => format::badge(Tone::Good, "healthy"),
             Self::Reachable => format::badge(Tone::Good, "reachable"),

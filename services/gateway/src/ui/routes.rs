@@ -10,7 +10,7 @@ use axum::response::Response;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
 use erased::SortErased as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 use super::context::PageContext;
@@ -121,7 +121,7 @@ pub(super) async fn detail(
 }
 
 /// Renders the state of each issuer's keys on this gateway.
-fn issuer_table(issuers: &[IssuerStatus]) -> Markup {
+fn issuer_table(issuers: &[IssuerStatus]) -> Html {
     html! {
         table {
             thead { tr { th { "Issuer" } th { "State" } th.number { "Keys" } th.number { "Age" } th { "Last error" } } }
@@ -146,7 +146,7 @@ fn issuer_table(issuers: &[IssuerStatus]) -> Markup {
 }
 
 /// Renders one table row for each value below `path`, under its name in the API.
-fn setting_rows(path: &str, value: &Value) -> Markup {
+fn setting_rows(path: &str, value: &Value) -> Html {
     let is_header = path.contains(".headers.") || path.contains("_headers.set.");
     let text = match value {
         // These have an effect even without any field.
@@ -231,7 +231,7 @@ async fn probe(context: &PageContext, names: BTreeSet<String>) -> Vec<ProbedUpst
     reachability::probe(context, upstreams).await
 }
 
-fn endpoints(upstreams: &[ProbedUpstream], service: &str) -> Markup {
+fn endpoints(upstreams: &[ProbedUpstream], service: &str) -> Html {
     let upstream = upstreams.iter().find(|upstream| upstream.service == service);
     let all = upstream.map_or(&[][..], |upstream| &upstream.endpoints);
     let up = all.iter().filter(|endpoint| endpoint.state.is_up()).count();
@@ -245,7 +245,7 @@ fn endpoints(upstreams: &[ProbedUpstream], service: &str) -> Markup {
 
 /// Reports an outdated or missing copy, and stored definitions that are invalid. The validation
 /// errors can quote header values, so only the API returns them.
-fn warnings<T>(documents: &Documents<T>, is_loading: bool) -> Markup {
+fn warnings<T>(documents: &Documents<T>, is_loading: bool) -> Html {
     let invalid: &BTreeMap<String, String> = &documents.invalid;
     html! {
         @if is_loading || documents.revision > 0 && !documents.connected { (outdated_copy()) }
@@ -260,7 +260,7 @@ fn warnings<T>(documents: &Documents<T>, is_loading: bool) -> Markup {
 }
 
 /// Header values can be credentials, so only the names appear.
-fn conditions(spec: &RouteSpec) -> Markup {
+fn conditions(spec: &RouteSpec) -> Html {
     let matches = &spec.matches;
     html! {
         code.data {
@@ -272,7 +272,7 @@ fn conditions(spec: &RouteSpec) -> Markup {
     }
 }
 
-fn target(spec: &RouteSpec) -> Markup {
+fn target(spec: &RouteSpec) -> Html {
     html! {
         @if let Some(respond) = &spec.respond { "fixed response " (respond.status.unwrap_or(200)) }
         @if let Some(files) = &spec.files { div { "files in " code.data { (files.root) } } }

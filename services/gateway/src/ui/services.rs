@@ -10,7 +10,7 @@ use chassis::extract::Query;
 use chassis::problem::Problem;
 use client::etcd::{Instance, Mirror, Snapshot, failure_reason};
 use erased::SortErased as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::context::PageContext;
 use super::deletion::{Kind, Target};
@@ -65,7 +65,7 @@ pub(super) async fn page(
     };
     let main = html! {
         h1 { "Services" }
-        (pager.filter_form("Service or instance contains", &Markup::default()))
+        (pager.filter_form("Service or instance contains", &Html::default()))
         (live("services", "Registered instances", &content))
     };
     Ok(render_page("Services", &flash, &main))
@@ -76,7 +76,7 @@ fn render(
     row: &Row<'_>,
     upstreams: &[ProbedUpstream],
     stored: Option<&Snapshot>,
-) -> Markup {
+) -> Html {
     let Instance { value, url, .. } = row.instance;
     let reason = stored.and_then(|stored| failure_reason(stored, row.service, row.name));
     let address = parse_url(url.as_str()).map(|address| address.to_string()).unwrap_or_default();

@@ -2,14 +2,14 @@
 
 use api::gateway::latest::SiteView;
 use erased::SortErased as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::format::{Tone, badge};
 
 const MAX_ROWS: usize = 200;
 
 /// Renders the sites, starting with those whose certificates need attention.
-pub(super) fn table(mut sites: Vec<SiteView>) -> Markup {
+pub(super) fn table(mut sites: Vec<SiteView>) -> Html {
     sites.sort_erased_by_key(|site: &SiteView| {
         site.certificate_status.as_ref().is_none_or(|status| status.state == "valid")
     });
@@ -33,7 +33,7 @@ pub(super) fn table(mut sites: Vec<SiteView>) -> Markup {
     }
 }
 
-fn state(state: &str) -> Markup {
+fn state(state: &str) -> Html {
     match state {
         "" => html! { "–" },
         "valid" => badge(Tone::Good, state),

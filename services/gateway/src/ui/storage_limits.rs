@@ -2,7 +2,7 @@
 
 use api::broker::{STORAGE_LIMITS, StorageLimitList, StorageLimitView};
 use chassis::Caller;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::context::PageContext;
 use super::deletion::{Kind, Target};
@@ -10,11 +10,11 @@ use super::format::{self, Tone};
 use super::page::{actions_header, live};
 
 /// Renders nothing unless the broker has storage limits.
-pub(super) async fn section(context: &PageContext) -> Markup {
+pub(super) async fn section(context: &PageContext) -> Html {
     // An older broker has no such route. The list on the same page shows any other failure.
     let list = context.get::<StorageLimitList>("broker", STORAGE_LIMITS).await.unwrap_or_default();
     if list.storage_limits.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     let table = html! {
         table {
@@ -30,7 +30,7 @@ pub(super) async fn section(context: &PageContext) -> Markup {
     live("storage-limits", "Storage limits", &table)
 }
 
-fn row(caller: &Caller, limit: &StorageLimitView) -> Markup {
+fn row(caller: &Caller, limit: &StorageLimitView) -> Html {
     let state = if limit.is_reached() {
         format::badge(Tone::Bad, "rejects writes")
     } else if limit.is_nearly_reached() {

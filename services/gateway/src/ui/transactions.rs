@@ -6,7 +6,7 @@ use chassis::extract::Query;
 use chassis::problem::Problem;
 use erased::SortErased as _;
 use http::{Method, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::context::{PageContext, Payload};
 use super::form::Form;
@@ -38,7 +38,7 @@ pub(super) async fn page(
     };
     let main = html! {
         h1 { "Transactions" }
-        (pager.filter_form("ID or topic contains", &Markup::default()))
+        (pager.filter_form("ID or topic contains", &Html::default()))
         (live("transactions", "Open transactions of Kafka producers, oldest first", &content))
         @if context.shows_actions() {
             h2 { "Abort a transaction" }
@@ -62,7 +62,7 @@ async fn read(context: &PageContext) -> Result<Vec<Transaction>, Problem> {
     }
 }
 
-fn table(transactions: &[Transaction]) -> Markup {
+fn table(transactions: &[Transaction]) -> Html {
     html! {
         table {
             thead { tr { th { "Transactional ID" } th { "State" } th.number { "Age" } th.number { "Timeout" } th { "Partitions" } th { "Groups" } } }
@@ -82,7 +82,7 @@ fn table(transactions: &[Transaction]) -> Markup {
     }
 }
 
-fn state(transaction: &Transaction) -> Markup {
+fn state(transaction: &Transaction) -> Html {
     match transaction.state.as_str() {
         "Ongoing" => format::badge(Tone::Neutral, "ongoing"),
         "PrepareCommit" => format::badge(Tone::Good, "committing"),
@@ -91,12 +91,12 @@ fn state(transaction: &Transaction) -> Markup {
     }
 }
 
-fn partition_link(partition: &str) -> Markup {
+fn partition_link(partition: &str) -> Html {
     let topic = partition.rsplit_once(':').map_or(partition, |(topic, _number)| topic);
     html! { a href=(paths::topic(topic)) { (notation::name(partition)) } }
 }
 
-fn group_link(group: &str) -> Markup {
+fn group_link(group: &str) -> Html {
     html! { a href=(paths::kafka_group(group.as_bytes())) { (escaped(group.as_bytes())) } }
 }
 

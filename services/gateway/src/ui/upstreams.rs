@@ -5,7 +5,7 @@ use api::gateway::{AvailabilityView, BreakerState};
 use axum::response::Response;
 use chassis::problem::Problem;
 use erased::SortErased as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::context::PageContext;
 use super::format::{self, Tone};
@@ -28,7 +28,7 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Result<Response,
     Ok(render_page("Upstreams", &flash, &main))
 }
 
-pub(super) fn endpoints(upstreams: &[ProbedUpstream]) -> Markup {
+pub(super) fn endpoints(upstreams: &[ProbedUpstream]) -> Html {
     html! {
         table {
             thead {
@@ -49,7 +49,7 @@ pub(super) fn endpoints(upstreams: &[ProbedUpstream]) -> Markup {
     }
 }
 
-fn row(service: &str, ProbedEndpoint { view: endpoint, state }: &ProbedEndpoint) -> Markup {
+fn row(service: &str, ProbedEndpoint { view: endpoint, state }: &ProbedEndpoint) -> Html {
     html! {
         tr data-testid={ "endpoint-" (endpoint.endpoint) } {
             td { (service) }
@@ -74,9 +74,9 @@ fn row(service: &str, ProbedEndpoint { view: endpoint, state }: &ProbedEndpoint)
     }
 }
 
-fn availability_table(services: &[AvailabilityView]) -> Markup {
+fn availability_table(services: &[AvailabilityView]) -> Html {
     if services.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     let duration = |seconds: Option<f64>| format::maybe(seconds, format::seconds);
     html! {

@@ -345,6 +345,13 @@ async fn response_is_compressed_if_client_accepts_gzip() {
     let mut text = String::new();
     flate2::read::GzDecoder::new(&body[..]).read_to_string(&mut text).unwrap();
     assert_eq!(text, page);
+
+    for accepted in ["identity;q=0", "br, *;q=0"] {
+        let request = get(&gateway, "/shop").header("accept-encoding", accepted);
+        let response = request.send().await.unwrap();
+        assert_eq!(response.status(), 200, "{accepted}");
+        assert_eq!(response.text().await.unwrap(), page, "{accepted}");
+    }
 }
 
 /// Starts a gateway with `routes` in its routes file, which treats the test as a trusted proxy.

@@ -75,7 +75,7 @@ async fn get(
 ) -> Response<Incoming> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.der.clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls_provider::ring());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -124,6 +124,24 @@ async fn files_are_served_only_from_their_directory() {
 }
 
 #[tokio::test]
+async fn preconditions_compare_the_entity_tag_that_was_served() {
+    let (_directory, root) = site();
+    let routes = format!("[routes.s]\nmatch.path_prefix = '/'\nfiles.root = '{root}'");
+    let proxy = Proxy::start(&routes).await;
+    let response = http().get(proxy.url("/index.html")).send().await.unwrap();
+    let current = response.headers()["etag"].to_str().unwrap();
+    for (header, etag, expected) in [
+        ("if-match", current, 200),
+        ("if-match", "\"old\"", 412),
+        ("if-none-match", current, 304),
+        ("if-none-match", "\"old\"", 200),
+    ] {
+        let precondition = format!("{header}: {etag}\r\n");
+        assert_eq!(proxy.status("/index.html", &precondition).await, expected, "{precondition}");
+    }
+}
+
+#[tokio::test]
 async fn missing_file_is_served_by_fallback_or_application() {
     let (_directory, root) = site();
     let backend = Backend::always("application").await;

@@ -62,7 +62,7 @@ impl<'a> FollowerSpans<'a> {
         loop {
             self.update();
             if views.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
         }
     }

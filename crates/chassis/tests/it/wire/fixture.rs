@@ -173,7 +173,7 @@ impl Peer<TcpStream> {
         let mut roots = rustls::RootCertStore::empty();
         let certificate = CertificateDer::from_pem_file(&config.base.tls.certificate_file);
         roots.add(certificate.unwrap()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         let client = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

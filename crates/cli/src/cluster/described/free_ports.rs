@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 
 use anyhow::bail;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// Below the range from which Linux takes the ports of outgoing connections. Otherwise a connection
 /// could take the port of a node that is restarting.

@@ -19,7 +19,7 @@ async fn each_publish_gets_position_of_its_own_message() {
     broker.put_topic("events", &spec).await.unwrap();
     let producer = broker.producer();
     let publishes = (0..100).map(async |number: usize| {
-        let key = Some(format!("key-{}", number % 13)).filter(|_| !number.is_multiple_of(10));
+        let key = (!number.is_multiple_of(10)).then(|| format!("key-{}", number % 13));
         producer.publish("events", key.as_deref(), Payload::json(&number)?).await
     });
     let positions = try_join_all(publishes).await.unwrap();

@@ -381,7 +381,7 @@ impl World {
         // log.
         let stores = self.nodes.iter().map(|node| &node.store);
         self.oracle.check_node(&self.nodes[node].store, raft, stores)?;
-        let beats: Vec<_> = output.heartbeats.drain(..).collect();
+        let beats = std::mem::take(&mut output.heartbeats);
         for (to, beat) in beats {
             self.network.send(self.now, node, to.0 as usize - 1, Wire::Beat(beat));
         }

@@ -115,8 +115,8 @@ impl Run {
                 self.flip_bits(one);
             }
             Fault::KillAll => {
-                for number in 0..MEMBERS {
-                    self.cluster.members[number].kill().await;
+                for member in &mut self.cluster.members[..MEMBERS] {
+                    member.kill().await;
                 }
             }
             Fault::Pause => self.cluster.members[one].signal(Signal::STOP),

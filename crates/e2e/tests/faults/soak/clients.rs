@@ -56,7 +56,7 @@ impl Clients {
         if node == GATEWAY {
             endpoint.url += &format!("/{}", service.name());
         }
-        for sequence in 0_u64.. {
+        for sequence in 0..u64::MAX {
             sleep(THINK_DELAY).await;
             let _open = self.gates[service as usize].read().await;
             let started = self.timeline.now();

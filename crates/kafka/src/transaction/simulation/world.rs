@@ -279,8 +279,8 @@ impl World {
     fn complete_write(&mut self, index: usize) {
         let is_leader = index == self.leader();
         let instance = &mut self.instances[index];
-        if instance.writes.front().is_some_and(|write| is_leader || write.records().is_empty()) {
-            let write = instance.writes.pop_front().unwrap();
+        let next = instance.writes.pop_front_if(|write| is_leader || write.records().is_empty());
+        if let Some(write) = next {
             self.log.extend_from_slice(write.records());
             instance.coordinator.complete(write);
             self.collect_outputs(index);

@@ -17,7 +17,6 @@ use consensus::{Append, Entry, GroupId, Heartbeat, Index, Message, NodeId, Term}
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use runtime::Spawn as _;
 use storage::RealFileSystem;
 use storage::snapshot::SnapshotStore;
 use telemetry::metrics::Registry;

@@ -260,13 +260,14 @@ fn unescape(text: &[u8]) -> Result<(char, usize), &'static str> {
 /// Decodes `\uXXXX`, or two such sequences that are a surrogate pair.
 fn unescape_unicode(text: &[u8]) -> Option<(char, usize)> {
     const SEQUENCE_LEN: usize = 6;
-    let code_unit = |sequence: &[u8]| {
+    let code_unit = |sequence: &[u8; SEQUENCE_LEN]| {
         let digits = sequence.strip_prefix(b"\\u")?;
         let append =
             |unit: u16, digit: &u8| Some(unit * 16 + char::from(*digit).to_digit(16)? as u16);
         digits.iter().try_fold(0, append)
     };
-    let code_units = text.chunks_exact(SEQUENCE_LEN).map_while(code_unit);
+    let (sequences, _) = text.as_chunks();
+    let code_units = sequences.iter().map_while(code_unit);
     let character = char::decode_utf16(code_units).next()?.ok()?;
     Some((character, character.len_utf16() * SEQUENCE_LEN))
 }

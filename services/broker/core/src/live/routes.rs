@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use messaging::live::{Match, PeerId};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Message;
 use super::batch::Batch;

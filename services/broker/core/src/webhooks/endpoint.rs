@@ -181,7 +181,7 @@ impl Slots {
     /// Takes a slot, unless `max` are taken.
     pub(super) fn take(self: &Arc<Self>, max: usize) -> Option<Slot> {
         let one_more = |taken| (taken < max).then_some(taken + 1);
-        self.taken.fetch_update(Relaxed, Relaxed, one_more).ok().map(|_| Slot(self.clone()))
+        self.taken.try_update(Relaxed, Relaxed, one_more).ok().map(|_| Slot(self.clone()))
     }
 
     /// Number of requests in flight.

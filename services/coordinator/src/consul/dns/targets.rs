@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::net::IpAddr;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// The estimated memory of a target in a [`TargetSet`], besides its strings.
 const TARGET_BYTES: usize = 192;

@@ -195,7 +195,6 @@ impl App {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::StreamExt as _;
 
     use super::*;
     use crate::limits::encoded_bytes;

@@ -1,6 +1,7 @@
-//! Entity tags, and the rules for preconditions and ranges that tower-http lacks (RFC 9110 §13 and §14).
+//! Entity tags, and the rules for ranges that tower-http lacks (RFC 9110 §13 and §14).
 //!
-//! With dates alone, a client would keep its cached file after a rollback to an older one.
+//! With dates alone, a client would keep its cached file after a rollback to an older one. The entity tags
+//! of tower-http have another format, which would invalidate the tags that clients have cached.
 
 use std::fs::Metadata;
 use std::time::{Duration, UNIX_EPOCH};
@@ -36,6 +37,7 @@ impl FileVersion {
             if !lists(headers, &IF_MATCH, &etag) {
                 return Some(StatusCode::PRECONDITION_FAILED);
             }
+            headers.remove(IF_MATCH);
             headers.remove(IF_UNMODIFIED_SINCE);
         }
         if headers.contains_key(IF_NONE_MATCH) {
@@ -43,6 +45,7 @@ impl FileVersion {
             if lists(headers, &IF_NONE_MATCH, &etag) || lists(headers, &IF_NONE_MATCH, &weak) {
                 return Some(StatusCode::NOT_MODIFIED);
             }
+            headers.remove(IF_NONE_MATCH);
             headers.remove(IF_MODIFIED_SINCE);
         }
         if let Some(range) = headers.remove(RANGE)

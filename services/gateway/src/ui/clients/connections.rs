@@ -5,7 +5,7 @@ use api::connections::{ClientConnection, ConnectionList};
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::nodes::{ClusterPage, Node, NodeRow, Position};
 use super::{ClientQuery, protocol_name, resource};
@@ -43,7 +43,7 @@ pub(in crate::ui) async fn page(
     Ok(render_page("Connections", &flash, &main))
 }
 
-fn table(rows: &[NodeRow<ClientConnection>]) -> Markup {
+fn table(rows: &[NodeRow<ClientConnection>]) -> Html {
     html! {
         table {
             thead { tr { th { "Client address" } th { "Protocol" } th { "Name" } th { "User" } th { "Node" } th.number { "Age" } th { "Consumes" } } }

@@ -5,7 +5,7 @@ use api::connections::{ClientConsumer, ConsumerList};
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::nodes::{ClusterPage, Node, NodeRow, Position};
 use super::webhooks::{self, Webhooks};
@@ -69,7 +69,7 @@ pub(in crate::ui) enum ConsumedBy<'a> {
 }
 
 /// Renders the consumers of a resource that the user has been able to read.
-pub(in crate::ui) async fn section(context: &PageContext, consumed: ConsumedBy<'_>) -> Markup {
+pub(in crate::ui) async fn section(context: &PageContext, consumed: ConsumedBy<'_>) -> Html {
     let filters = match consumed {
         ConsumedBy::Topic(topic) => [("name", topic), ("kind", "topic,subscription")],
         ConsumedBy::Subscription { topic, name } => [("name", topic), ("subscription", name)],
@@ -90,7 +90,7 @@ pub(in crate::ui) async fn section(context: &PageContext, consumed: ConsumedBy<'
     live("consumers", "Consumers", &content)
 }
 
-fn table(rows: &[NodeRow<ClientConsumer>]) -> Markup {
+fn table(rows: &[NodeRow<ClientConsumer>]) -> Html {
     html! {
         table {
             thead {

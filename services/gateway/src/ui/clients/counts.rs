@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::connections::{CONSUMERS, ClientConsumer, ConsumerList};
 use erased::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use telemetry::trace::WithContext as _;
 
 use super::nodes::{Node, TIMEOUT};
@@ -29,7 +29,7 @@ pub(in crate::ui) struct ConsumerCount {
 }
 
 impl ConsumerCount {
-    pub(in crate::ui) fn render(self) -> Markup {
+    pub(in crate::ui) fn render(self) -> Html {
         html! {
             @if self.is_complete { (format::count(self.known)) }
             @else if self.known > 0 { "≥ " (format::count(self.known)) }

@@ -9,7 +9,7 @@ mod webhooks;
 use std::collections::BTreeMap;
 
 use api::connections::ConsumedResource;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use self::nodes::{ClusterPage, Node};
@@ -45,7 +45,7 @@ impl ClientQuery {
         self.node.is_empty() || self.node == node.service || self.node == node.id()
     }
 
-    fn form(&self, nodes: &[Node]) -> Markup {
+    fn form(&self, nodes: &[Node]) -> Html {
         html! {
             form.row method="get" {
                 input type="hidden" name="protocol" value=(self.protocol);
@@ -69,7 +69,7 @@ impl ClientQuery {
     }
 
     /// Renders a link for each protocol, with its number of rows.
-    fn protocol_tabs(&self, path: &str, counts: &BTreeMap<String, u64>) -> Markup {
+    fn protocol_tabs(&self, path: &str, counts: &BTreeMap<String, u64>) -> Html {
         let tab = |protocol: &str, label: &str, count: u64| {
             html! {
                 a href=(self.first_page(path, protocol)) aria-current=[(self.protocol == protocol).then_some("true")] {
@@ -85,7 +85,7 @@ impl ClientQuery {
         }
     }
 
-    fn page_links<Row>(&self, path: &str, page: &ClusterPage<Row>) -> Markup {
+    fn page_links<Row>(&self, path: &str, page: &ClusterPage<Row>) -> Html {
         let first = self.first_page(path, &self.protocol);
         html! {
             nav.pager aria-label="Pagination" {
@@ -115,7 +115,7 @@ fn protocol_name(protocol: &str) -> &str {
 }
 
 /// Renders the kind and the name of a resource, with a link if it has a page.
-fn resource(resource: &ConsumedResource) -> Markup {
+fn resource(resource: &ConsumedResource) -> Html {
     let name = resource.name.decode().unwrap_or_default();
     let text = String::from_utf8_lossy(&name);
     let subscription = resource.subscription.as_deref();

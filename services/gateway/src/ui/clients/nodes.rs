@@ -12,7 +12,7 @@ use chassis::paging::PageQuery;
 use diagnosis::describe;
 use erased::{SortErased as _, join_all};
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use telemetry::trace::WithContext as _;
@@ -174,7 +174,7 @@ impl<Row> ClusterPage<Row> {
     }
 
     /// Names the nodes whose rows are missing.
-    pub(super) fn warnings(&self) -> Markup {
+    pub(super) fn warnings(&self) -> Html {
         html! {
             @for (cause, nodes) in &self.failures {
                 p.problem { "The list omits " (nodes.join(", ")) ": " (cause) }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::broker::latest::SubscriptionView;
 use chassis::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::nodes::Node;
 use crate::ui::consumer_groups::{Subscriptions, subscription};
@@ -43,9 +43,9 @@ impl Webhooks {
         self.0.as_ref().map_or(0, |webhooks| webhooks.len() as u64)
     }
 
-    pub(super) fn render(&self) -> Markup {
+    pub(super) fn render(&self) -> Html {
         let webhooks = match &self.0 {
-            Ok(webhooks) if webhooks.is_empty() => return Markup::default(),
+            Ok(webhooks) if webhooks.is_empty() => return Html::default(),
             Ok(webhooks) => webhooks,
             Err(problem) => {
                 return html! { p.problem { "The list omits the webhooks: " (problem.details().detail) } };

@@ -9,7 +9,7 @@ use chassis::Caller;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
 use http::{Method, Uri};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::{GroupRow, source};
@@ -49,7 +49,7 @@ fn topics(group: &ConsumerGroup) -> Vec<&str> {
     topics.into_iter().collect()
 }
 
-fn state(group: &ConsumerGroup) -> Markup {
+fn state(group: &ConsumerGroup) -> Html {
     match group.state.as_str() {
         "Stable" => format::badge(Tone::Good, "stable"),
         "Empty" if group.lag > 0 => format::badge(Tone::Warning, "no members"),
@@ -118,16 +118,16 @@ pub(in crate::ui) async fn page(
     Ok(render_page(&format!("Consumer groups: {}", escaped(&name)), &flash, &main))
 }
 
-fn position_fields() -> Markup {
+fn position_fields() -> Html {
     html! {
         label { "Position" input name="to" size="30" required placeholder="earliest, latest, an offset or a time"; }
         button { "Reset offsets" }
     }
 }
 
-fn member_table(members: &[GroupMember]) -> Markup {
+fn member_table(members: &[GroupMember]) -> Html {
     if members.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     html! {
         table {
@@ -147,7 +147,7 @@ fn member_table(members: &[GroupMember]) -> Markup {
     }
 }
 
-fn partition_table(group: &ConsumerGroup, page: &str, pager: &Pager) -> Markup {
+fn partition_table(group: &ConsumerGroup, page: &str, pager: &Pager) -> Html {
     let mut partitions = BTreeMap::<(&str, u32), PartitionRow<'_>>::new();
     for offset in &group.offsets {
         partitions.entry((&offset.topic, offset.partition)).or_default().offset = Some(offset);
@@ -159,7 +159,7 @@ fn partition_table(group: &ConsumerGroup, page: &str, pager: &Pager) -> Markup {
     }
     let partitions: Vec<_> = partitions.into_iter().collect();
     if partitions.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     let (rows, links) = pager.select_on(page, &partitions);
     html! {
@@ -191,26 +191,26 @@ fn partition_table(group: &ConsumerGroup, page: &str, pager: &Pager) -> Markup {
     }
 }
 
-fn member_name(member: &GroupMember) -> Markup {
+fn member_name(member: &GroupMember) -> Html {
     html! { (escaped(member.client_id.as_bytes())) " at " (member.host) }
 }
 
 /// Renders the groups that read a topic, for the page of that topic.
-pub(in crate::ui) async fn topic_section(context: &PageContext, topic: &str) -> Markup {
+pub(in crate::ui) async fn topic_section(context: &PageContext, topic: &str) -> Html {
     match source::kafka_groups(context).await {
         Ok(groups) => section(&context.caller, topic, &groups),
         Err(problem) => section_around(&html! { p.problem { (problem.details().detail) } }),
     }
 }
 
-fn section_around(content: &Markup) -> Markup {
+fn section_around(content: &Html) -> Html {
     live("consumer-groups", "Kafka consumer groups", content)
 }
 
-fn section(caller: &Caller, topic: &str, groups: &[ConsumerGroup]) -> Markup {
+fn section(caller: &Caller, topic: &str, groups: &[ConsumerGroup]) -> Html {
     let groups: Vec<_> = groups.iter().filter(|group| topics(group).contains(&topic)).collect();
     if groups.is_empty() {
-        return section_around(&Markup::default());
+        return section_around(&Html::default());
     }
     let groups = Order::Depth.sorted(&groups, |group| SortKey {
         name: &group.name,
@@ -247,7 +247,7 @@ fn lag_in(topic: &str, group: &ConsumerGroup) -> Option<u64> {
 }
 
 /// Renders the lag and the members that a group has in one topic.
-fn topic_row(topic: &str, group: &ConsumerGroup) -> Markup {
+fn topic_row(topic: &str, group: &ConsumerGroup) -> Html {
     let reads_topic = |member: &&GroupMember| assignments(member).any(|(name, _)| name == topic);
     let members: Vec<_> = group.members.iter().filter(reads_topic).collect();
     html! {

@@ -7,7 +7,7 @@ pub(super) mod subscription;
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(super) use self::source::{AllGroups, Subscriptions};
 use super::clients::counts::ConsumerCount;
@@ -29,7 +29,7 @@ struct GroupRow<'a> {
     page: String,
     kind: &'static str,
     topics: Vec<&'a str>,
-    state: Markup,
+    state: Html,
     /// `None` if the broker itself delivers the messages, to a webhook or an exchange.
     consumers: Option<ConsumerCount>,
     /// `None` if no offset is committed, or the statistics cannot be read.
@@ -63,7 +63,7 @@ impl AllGroups {
     }
 
     /// Names the parts of the list that are missing.
-    fn warnings(&self) -> Markup {
+    fn warnings(&self) -> Html {
         html! {
             @if let Err(problem) = &self.kafka { p.problem { "Cannot list Kafka's groups: " (problem.details().detail) } }
             @match &self.subscriptions {
@@ -79,7 +79,7 @@ impl AllGroups {
     }
 
     /// Renders the groups with the largest lag.
-    pub(super) fn summary(&self) -> Markup {
+    pub(super) fn summary(&self) -> Html {
         let rows = self.rows();
         let rows = Order::Depth.sorted(&rows, GroupRow::sort_key);
         html! {
@@ -114,14 +114,14 @@ pub(super) async fn list(
     };
     let main = html! {
         h1 { "Consumer groups" }
-        (pager.filter_form("Group or topic contains", &Markup::default()))
+        (pager.filter_form("Group or topic contains", &Html::default()))
         (live("groups", &pager.order().title("Kafka groups and subscriptions", "lag"), &content))
     };
     Ok(render_page("Consumer groups", &flash, &main))
 }
 
 /// The columns can be sorted if the table has a `pager`.
-fn table(pager: Option<&Pager>, rows: &[&GroupRow<'_>]) -> Markup {
+fn table(pager: Option<&Pager>, rows: &[&GroupRow<'_>]) -> Html {
     let header = |label: &str, order| match pager {
         Some(pager) => pager.header(label, order),
         None => html! { th.number[order != Order::Name] { (label) } },

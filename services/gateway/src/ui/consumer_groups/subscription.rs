@@ -5,7 +5,7 @@ use api::broker::latest::{SubscriptionStats, SubscriptionView};
 use axum::response::Response;
 use chassis::extract::Path;
 use chassis::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::{GroupRow, Subscriptions};
@@ -51,7 +51,7 @@ pub(super) struct Forward {
     routing_key: Option<String>,
 }
 
-pub(in crate::ui) fn state(subscription: &SubscriptionView) -> Markup {
+pub(in crate::ui) fn state(subscription: &SubscriptionView) -> Html {
     let stats = &subscription.stats;
     if subscription.push_paused.is_some() {
         format::badge(Tone::Bad, "paused")
@@ -107,7 +107,7 @@ pub(super) fn unavailable_row(id: &str) -> GroupRow<'_> {
     }
 }
 
-fn delivery(subscription: &SubscriptionResponse) -> Markup {
+fn delivery(subscription: &SubscriptionResponse) -> Html {
     html! {
         @if let Some(forward) = &subscription.forward {
             "exchange " (exchanges::link(&forward.exchange))
@@ -122,14 +122,14 @@ pub(in crate::ui) fn topic_table(
     topic: &str,
     list: &SubscriptionListResponse,
     counts: &ConsumerCounts,
-) -> Markup {
+) -> Html {
     let subscriptions = Order::Depth.sorted(&list.subscriptions, |response| SortKey {
         name: &response.view.name,
         depth: Some(response.view.stats.lag),
         consumers: None,
     });
     if subscriptions.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     html! {
         table {
@@ -178,7 +178,7 @@ pub(in crate::ui) async fn page(
     let consumed = ConsumedBy::Subscription { topic: &topic, name: &name };
     let consumers = match (&response.forward, &subscription.config.push) {
         (None, None) => consumers::section(&context, consumed).await,
-        _ => Markup::default(),
+        _ => Html::default(),
     };
     let title = html! { "Subscription " (name) " of " a href=(paths::topic(&topic)) { (topic) } };
     let target = Target::new(Kind::Subscription, name.as_bytes()).within(&topic);
@@ -191,7 +191,7 @@ pub(in crate::ui) async fn page(
     Ok(render_page(&format!("Consumer groups: {name}"), &flash, &main))
 }
 
-fn statistics(subscription: &SubscriptionView) -> Markup {
+fn statistics(subscription: &SubscriptionView) -> Html {
     let stats: &SubscriptionStats = &subscription.stats;
     let counts = [
         ("Lag", stats.lag),
@@ -213,7 +213,7 @@ fn statistics(subscription: &SubscriptionView) -> Markup {
     }
 }
 
-fn settings(subscription: &SubscriptionResponse) -> Markup {
+fn settings(subscription: &SubscriptionResponse) -> Html {
     let spec = &subscription.view.config;
     let facts = [
         (

@@ -9,7 +9,7 @@ use axum::response::Response;
 use chassis::Caller;
 use chassis::problem::Problem;
 use http::{HeaderMap, Uri};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{KeyRange, SERVICE, allow_forbidden, key_text};
 use crate::ui::context::PageContext;
@@ -51,12 +51,7 @@ fn lease_ttls(headers: &HeaderMap) -> BTreeMap<LeaseId, u64> {
     ttls
 }
 
-fn table(
-    caller: &Caller,
-    keys: &KeyPage,
-    ttls: &BTreeMap<LeaseId, u64>,
-    range: &KeyRange,
-) -> Markup {
+fn table(caller: &Caller, keys: &KeyPage, ttls: &BTreeMap<LeaseId, u64>, range: &KeyRange) -> Html {
     html! {
         @if keys.kvs.is_empty() { p.quiet { "No matching keys." } } @else {
             table {
@@ -86,7 +81,7 @@ fn table(
     }
 }
 
-fn value(key: &str, entry: &KeyValue) -> Markup {
+fn value(key: &str, entry: &KeyValue) -> Html {
     let text = match &entry.value {
         Some(Text::Plain(text)) => text.clone(),
         Some(Text::Encoded(bytes)) => format!("base64: {}", bytes.base64),

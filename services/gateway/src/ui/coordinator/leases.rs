@@ -7,7 +7,7 @@ use chassis::extract::Query;
 use chassis::problem::Problem;
 use erased::SortErased as _;
 use futures_util::{StreamExt as _, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{CONCURRENCY, SERVICE, key_text};
 use crate::ui::context::{NodeReader, PageContext};
@@ -33,7 +33,7 @@ pub(in crate::ui) async fn page(
     for lease in leases {
         reads.push(row(&context.caller, &coordinator, lease));
     }
-    let rows: Vec<Markup> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
+    let rows: Vec<Html> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
     let content = html! {
         @if rows.is_empty() { p.quiet { "No leases." } } @else {
             table {
@@ -47,7 +47,7 @@ pub(in crate::ui) async fn page(
     Ok(render_page("Leases", &flash, &main))
 }
 
-async fn row(caller: &Caller, coordinator: &NodeReader<'_>, lease: &Lease) -> Markup {
+async fn row(caller: &Caller, coordinator: &NodeReader<'_>, lease: &Lease) -> Html {
     let details = coordinator.get::<Lease>(&format!("/v1/leases/{}", lease.id)).await;
     let duration = |seconds: u64| format!("{} s", format::count(seconds));
     html! {

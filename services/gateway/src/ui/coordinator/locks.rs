@@ -8,7 +8,7 @@ use axum::response::Response;
 use chassis::problem::Problem;
 use futures_util::{StreamExt as _, stream};
 use http::Uri;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{CONCURRENCY, KeyRange, SERVICE, allow_forbidden};
 use crate::rpc::template::encode;
@@ -40,13 +40,13 @@ pub(in crate::ui) async fn page(
     Ok(render_page("Locks", &flash, &main))
 }
 
-async fn table(coordinator: &NodeReader<'_>, range: &KeyRange) -> Result<Markup, Problem> {
+async fn table(coordinator: &NodeReader<'_>, range: &KeyRange) -> Result<Html, Problem> {
     let Scan { names, next } = scan(coordinator, range).await?;
     let mut reads = Vec::new();
     for name in &names {
         reads.push(row(coordinator, name));
     }
-    let rows: Vec<Markup> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
+    let rows: Vec<Html> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
     Ok(html! {
         @if !rows.is_empty() {
             table {
@@ -96,7 +96,7 @@ fn lock_name(entry: &KeyValue) -> Option<Vec<u8>> {
     Some(entry.key.decode().ok()?.strip_suffix(suffix.as_bytes())?.to_vec())
 }
 
-async fn row(coordinator: &NodeReader<'_>, name: &[u8]) -> Markup {
+async fn row(coordinator: &NodeReader<'_>, name: &[u8]) -> Html {
     let state = match std::str::from_utf8(name) {
         Ok(name) => {
             let state = coordinator.get::<LockState>(&format!("/v1/locks/{}", encode(name))).await;

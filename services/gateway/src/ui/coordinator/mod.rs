@@ -8,7 +8,7 @@ use api::coordinator::Text;
 use api::problem::Code;
 use chassis::problem::Problem;
 use http::Uri;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::context::PageContext;
 use super::notation::{self, escaped, url_encoded};
@@ -38,7 +38,7 @@ impl KeyRange {
         format!("/v1/kv?limit={limit}&prefix={}{separator}{start}", url_encoded(&self.prefix))
     }
 
-    fn filter_form(&self, label: &str) -> Markup {
+    fn filter_form(&self, label: &str) -> Html {
         html! {
             form.row method="get" {
                 label { (label) input name="prefix" value=(escaped(&self.prefix)) autocomplete="off"; }
@@ -47,7 +47,7 @@ impl KeyRange {
         }
     }
 
-    fn links(&self, next: Option<&str>) -> Markup {
+    fn links(&self, next: Option<&str>) -> Html {
         let prefix = url_encoded(escaped(&self.prefix).as_bytes());
         html! {
             nav.pager aria-label="Pagination" {
@@ -59,10 +59,7 @@ impl KeyRange {
 }
 
 /// Shows a 403 below the filter form, where a user with a restricted token can enter a prefix.
-fn allow_forbidden(
-    context: &PageContext,
-    content: Result<Markup, Problem>,
-) -> Result<Markup, Problem> {
+fn allow_forbidden(context: &PageContext, content: Result<Html, Problem>) -> Result<Html, Problem> {
     content.or_else(|problem| match problem.code() {
         Code::Forbidden => Ok(outside_prefixes(&problem, &context.caller)),
         _ => Err(problem),

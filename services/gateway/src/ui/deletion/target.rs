@@ -7,7 +7,7 @@ use api::problem::Code;
 use chassis::Caller;
 use chassis::problem::Problem;
 use http::Uri;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::PATH;
 use crate::ui::notation::{self, escaped, link, url_encoded};
@@ -241,7 +241,7 @@ impl Target {
     }
 
     /// Renders the link to the confirmation page, or nothing if the caller may not delete the resource.
-    pub(in crate::ui) fn button(&self, caller: &Caller) -> Markup {
+    pub(in crate::ui) fn button(&self, caller: &Caller) -> Html {
         html! {
             @if self.authorize(caller).is_ok() {
                 a.delete href=(self.url()) aria-label={ "Delete " (self.description()) } { "Delete" }

@@ -8,7 +8,7 @@ use chassis::problem::Problem;
 use client::broker::{Binding, BindingSpec, DestinationType, Exchange, ExchangeType};
 use erased::SortErased as _;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value, json};
 
 use super::{SERVICE, path_of};
@@ -20,9 +20,9 @@ use crate::ui::pager::Pager;
 use crate::ui::{format, notation, paths};
 
 /// Renders the bindings whose source is one exchange.
-pub(super) fn of_exchange(caller: &Caller, mut bindings: Vec<Binding>, pager: &Pager) -> Markup {
+pub(super) fn of_exchange(caller: &Caller, mut bindings: Vec<Binding>, pager: &Pager) -> Html {
     if bindings.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     bindings.retain(|Binding { spec, .. }| {
         pager.matches(&spec.destination) || pager.matches(&spec.routing_key)
@@ -56,7 +56,7 @@ pub(super) fn of_exchange(caller: &Caller, mut bindings: Vec<Binding>, pager: &P
 }
 
 /// Renders the bindings that lead to one queue.
-pub(in crate::ui) fn of_queue(bindings: &[Binding], pager: &Pager) -> Markup {
+pub(in crate::ui) fn of_queue(bindings: &[Binding], pager: &Pager) -> Html {
     let (rows, links) = pager.select(bindings);
     html! {
         table {
@@ -71,7 +71,7 @@ pub(in crate::ui) fn of_queue(bindings: &[Binding], pager: &Pager) -> Markup {
     }
 }
 
-fn destination(spec: &BindingSpec) -> Markup {
+fn destination(spec: &BindingSpec) -> Html {
     let page = match spec.destination_type {
         DestinationType::Queue => paths::queue(&spec.destination),
         DestinationType::Topic => paths::topic(&spec.destination),
@@ -80,17 +80,17 @@ fn destination(spec: &BindingSpec) -> Markup {
     html! { span.quiet { (spec.destination_type) } " " a href=(page) { (notation::name(&spec.destination)) } }
 }
 
-fn selector_cells(spec: &BindingSpec) -> Markup {
+fn selector_cells(spec: &BindingSpec) -> Html {
     let key = Some(&spec.routing_key).filter(|key| !key.is_empty());
     html! { td.label { (notation::optional_name(key)) } td { (arguments(&spec.arguments)) } }
 }
 
 /// Renders the arguments of a declaration or a binding, with their values as JSON.
-pub(in crate::ui) fn arguments(arguments: &Map<String, Value>) -> Markup {
+pub(in crate::ui) fn arguments(arguments: &Map<String, Value>) -> Html {
     html! { @for (name, value) in arguments { span.attribute { (notation::name(name)) "=" (value) } " " } }
 }
 
-pub(super) fn form(exchange: &Exchange) -> Markup {
+pub(super) fn form(exchange: &Exchange) -> Html {
     html! {
         form.row method="post" action={ (paths::exchange(&exchange.name)) "/bind" } {
             label {
@@ -171,7 +171,7 @@ mod tests {
         let bindings = vec![serde_json::from_value::<Binding>(json).unwrap()];
         let pager = Pager::default();
         let page = of_queue(&bindings, &pager).into_string()
-            + &of_exchange(&Caller::default(), bindings, &pager).0;
+            + &of_exchange(&Caller::default(), bindings, &pager).into_string();
         for text in ["s", "d", "k", "a", "v"] {
             assert!(page.contains(&format!("&lt;{text}&gt;")), "{text} in {page}");
         }

@@ -8,7 +8,7 @@ use chassis::problem::Problem;
 use client::broker::{BindingList, Exchange, ExchangeList, RoutingResponse};
 use erased::SortErased as _;
 use http::{Method, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::context::{PageContext, Payload};
@@ -38,7 +38,7 @@ pub(super) async fn list(
     };
     let main = html! {
         h1 { "Exchanges" }
-        (pager.filter_form("Name contains", &Markup::default()))
+        (pager.filter_form("Name contains", &Html::default()))
         (live("exchanges", "Exchanges by name", &content))
         @if context.shows_actions() {
             h2 { "Create an exchange" }
@@ -66,7 +66,7 @@ async fn read_all(context: &PageContext) -> Result<Vec<Exchange>, Problem> {
     }
 }
 
-fn table(exchanges: &[Exchange]) -> Markup {
+fn table(exchanges: &[Exchange]) -> Html {
     html! {
         table {
             thead { tr { th { "Exchange" } th { "Type" } th.number { "Bindings" } th { "Alternate exchange" } th { "Flags" } } }
@@ -86,15 +86,15 @@ fn table(exchanges: &[Exchange]) -> Markup {
 }
 
 /// Renders the name of an exchange as a link to its page.
-pub(super) fn link(name: &str) -> Markup {
+pub(super) fn link(name: &str) -> Html {
     html! { a href=(paths::exchange(name)) { (notation::name(name)) } }
 }
 
-fn alternate(exchange: &Exchange) -> Markup {
+fn alternate(exchange: &Exchange) -> Html {
     html! { @if let Some(name) = &exchange.spec.alternate_exchange { (link(name)) } @else { "–" } }
 }
 
-fn flags(exchange: &Exchange) -> Markup {
+fn flags(exchange: &Exchange) -> Html {
     let flags = [
         ("built-in", exchange.built_in),
         ("auto-delete", exchange.spec.auto_delete),
@@ -121,7 +121,7 @@ pub(super) async fn detail(
         (heading(&html! { "Exchange " (notation::name(&name)) }, &delete_button))
         (live("settings", "Settings", &settings(&exchange)))
         (live("bindings", "Bindings", &bindings::of_exchange(&context.caller, list?.bindings, &pager)))
-        @if exchange.bindings > 0 { (pager.filter_form("Destination or key contains", &Markup::default())) }
+        @if exchange.bindings > 0 { (pager.filter_form("Destination or key contains", &Html::default())) }
         @if context.shows_actions() {
             h2 { "Add a binding" }
             (bindings::form(&exchange))
@@ -131,7 +131,7 @@ pub(super) async fn detail(
     Ok(render_page(&format!("Exchanges: {name}"), &flash, &main))
 }
 
-fn settings(exchange: &Exchange) -> Markup {
+fn settings(exchange: &Exchange) -> Html {
     let spec = &exchange.spec;
     html! {
         dl {
@@ -145,7 +145,7 @@ fn settings(exchange: &Exchange) -> Markup {
     }
 }
 
-fn publish_form(name: &str) -> Markup {
+fn publish_form(name: &str) -> Html {
     html! {
         form method="post" action={ (paths::exchange(name)) "/publish" } {
             label { "Message" textarea name="data" rows="3" required {} }

@@ -10,7 +10,7 @@ use ::amqp::{FieldTable, Properties};
 use api::headers::{TRACEPARENT, TRACESTATE};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{KEY_ENCODING, NULL_VALUE, PRODUCER_TIMESTAMP, amqp};
 use crate::ui::format;
@@ -126,7 +126,7 @@ impl DecodedAttributes {
     }
 
     /// Renders nothing for a message without attributes. `id` must be unique on the page.
-    pub(super) fn render(&self, id: &str) -> Markup {
+    pub(super) fn render(&self, id: &str) -> Html {
         html! {
             @if !self.headers.is_empty() { div { (fields(&format!("{id}-headers"), &self.headers)) } }
             @if !self.properties.is_empty() {
@@ -141,7 +141,7 @@ impl Field {
         Self { name: escaped(name.as_bytes()), value }
     }
 
-    fn render(&self, id: &str) -> Markup {
+    fn render(&self, id: &str) -> Html {
         let text = format!("{}={}", self.name, self.value);
         html! {
             @if format::is_long(&text) { (format::expandable(id, &text)) }
@@ -151,7 +151,7 @@ impl Field {
 }
 
 /// Renders a list that is collapsed if it is long. `id` must be unique on the page.
-pub(super) fn fields(id: &str, fields: &[Field]) -> Markup {
+pub(super) fn fields(id: &str, fields: &[Field]) -> Html {
     let render = |skipped: usize, count: usize| {
         html! {
             @for (index, field) in fields.iter().enumerate().skip(skipped).take(count) { (field.render(&format!("{id}-{index}"))) }

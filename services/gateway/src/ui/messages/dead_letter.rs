@@ -2,7 +2,7 @@
 
 use ::amqp::{FieldTable, Value};
 use api::broker::DeadLetter;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::amqp;
 use super::attributes::{self, DecodedAttributes};
@@ -12,7 +12,7 @@ use crate::ui::format;
 const LISTED_DEATHS: usize = 5;
 
 /// Renders nothing for a message that was never dead-lettered. `id` must be unique on the page.
-pub(super) fn render(id: &str, origin: Option<&DeadLetter>, decoded: &DecodedAttributes) -> Markup {
+pub(super) fn render(id: &str, origin: Option<&DeadLetter>, decoded: &DecodedAttributes) -> Html {
     let newest_death = decoded.deaths.first();
     let origin = origin.filter(|origin| !newest_death.is_some_and(|entry| repeats(entry, origin)));
     html! {
@@ -34,7 +34,7 @@ fn repeats(entry: &FieldTable, origin: &DeadLetter) -> bool {
     origin.failure.is_none() && name.is_some_and(|name| origin.source == format!("queue/{name}"))
 }
 
-fn origin_line(origin: &DeadLetter) -> Markup {
+fn origin_line(origin: &DeadLetter) -> Html {
     let DeadLetter { source, reason, failure, deliveries, moved_at, .. } = origin;
     html! {
         strong { (reason) } " after " (deliveries) (if *deliveries == 1 { " delivery" } else { " deliveries" })
@@ -45,7 +45,7 @@ fn origin_line(origin: &DeadLetter) -> Markup {
 }
 
 /// Renders an entry of `x-death`. A publisher can send the header too, so any field may be missing.
-fn death_line(entry: &FieldTable) -> Markup {
+fn death_line(entry: &FieldTable) -> Html {
     let text = |name| entry.get(name).map(|value| amqp::text(&value));
     let count = entry.get("count").and_then(|count| count.as_integer()).unwrap_or(1);
     let keys: Vec<String> = match entry.get("routing-keys") {

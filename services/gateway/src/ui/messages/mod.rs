@@ -10,12 +10,12 @@ use api::broker::{DeadLetter, Message, PeekedMessage};
 use api::headers::TRACEPARENT;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use maud::{Markup, html};
+use maud::{Html, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use self::attributes::DecodedAttributes;
-use super::{Dashboard, format, notation, paths};
+use super::{Dashboard, format, notation, page, paths};
 
 /// The attribute that marks a key as base64, because a Kafka producer has sent one that is not text.
 pub(super) const KEY_ENCODING: &str = "quartet.key-encoding";
@@ -36,10 +36,10 @@ pub(super) fn key_bytes(message: &Message) -> Option<Vec<u8>> {
 
 /// The cells that the tables of topics and queues share. An empty one has no markup.
 struct ContentCells {
-    data: Markup,
-    attributes: Markup,
-    dead_letter: Markup,
-    trace: Markup,
+    data: Html,
+    attributes: Html,
+    dead_letter: Html,
+    trace: Html,
 }
 
 /// The columns of [`ContentCells`] that some row of a table uses.
@@ -52,13 +52,13 @@ struct ContentColumns {
 impl ContentColumns {
     fn of(rows: &[ContentCells]) -> Self {
         Self {
-            has_attributes: rows.iter().any(|row| !row.attributes.0.is_empty()),
-            has_dead_letter: rows.iter().any(|row| !row.dead_letter.0.is_empty()),
-            has_trace: rows.iter().any(|row| !row.trace.0.is_empty()),
+            has_attributes: rows.iter().any(|row| !page::is_empty(&row.attributes)),
+            has_dead_letter: rows.iter().any(|row| !page::is_empty(&row.dead_letter)),
+            has_trace: rows.iter().any(|row| !page::is_empty(&row.trace)),
         }
     }
 
-    fn header(&self) -> Markup {
+    fn header(&self) -> Html {
         html! {
             th { "Data" }
             @if self.has_attributes { th { "Attributes" } }
@@ -67,7 +67,7 @@ impl ContentColumns {
         }
     }
 
-    fn cells(&self, row: &ContentCells) -> Markup {
+    fn cells(&self, row: &ContentCells) -> Html {
         html! {
             td { (row.data) }
             @if self.has_attributes { td.attributes { (row.attributes) } }
@@ -79,7 +79,7 @@ impl ContentColumns {
 
 impl Dashboard {
     /// Messages of a topic, in the given order.
-    pub(super) fn topic_messages(&self, topic: &str, messages: &[Message]) -> Markup {
+    pub(super) fn topic_messages(&self, topic: &str, messages: &[Message]) -> Html {
         let position = |message: &Message| format!("{}:{}", message.partition, message.offset);
         let mut rows = Vec::new();
         for message in messages {
@@ -114,7 +114,7 @@ impl Dashboard {
     }
 
     /// Messages of a queue, in the order in which they would be delivered.
-    pub(super) fn queue_messages(&self, messages: &[PeekedMessage]) -> Markup {
+    pub(super) fn queue_messages(&self, messages: &[PeekedMessage]) -> Html {
         let mut rows = Vec::new();
         for message in messages {
             let PeekedMessage { id, attributes, dead_letter, .. } = message;
@@ -153,7 +153,7 @@ impl Dashboard {
     fn content_cells(
         &self,
         id: &str,
-        data: Markup,
+        data: Html,
         attributes: &BTreeMap<String, String>,
         origin: Option<&DeadLetter>,
     ) -> ContentCells {
@@ -168,19 +168,19 @@ impl Dashboard {
     }
 
     /// The link to the trace in which a message was published.
-    fn trace(&self, attributes: &BTreeMap<String, String>) -> Markup {
+    fn trace(&self, attributes: &BTreeMap<String, String>) -> Html {
         let trace = attributes.get(TRACEPARENT).and_then(|context| context.split('-').nth(1));
         match trace {
             Some(trace) if !self.jaeger.is_empty() => {
                 html! { a href={ (self.jaeger) "/trace/" (trace) } { "View trace" } }
             }
-            _ => Markup::default(),
+            _ => Html::default(),
         }
     }
 }
 
 /// Renders the time at which the broker stored a message, with a Kafka producer's own time as its title.
-fn publish_time(published_at: &str, attributes: &BTreeMap<String, String>) -> Markup {
+fn publish_time(published_at: &str, attributes: &BTreeMap<String, String>) -> Html {
     let producer_time = attributes.get(PRODUCER_TIMESTAMP).map(|ms| {
         let time = ms.parse().ok().and_then(rfc3339);
         format!("Producer's timestamp: {}", time.as_ref().unwrap_or(ms))

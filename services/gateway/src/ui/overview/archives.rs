@@ -1,11 +1,11 @@
 //! The continuous backup of each service, with the age of its newest recoverable point.
 
 use diagnosis::{ArchiveReport, ArchiveState};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::ui::format::{self, Tone};
 
-pub(super) fn render(reports: &[ArchiveReport]) -> Markup {
+pub(super) fn render(reports: &[ArchiveReport]) -> Html {
     html! {
         @if !reports.is_empty() {
             table {
@@ -16,7 +16,7 @@ pub(super) fn render(reports: &[ArchiveReport]) -> Markup {
     }
 }
 
-fn row(report: &ArchiveReport) -> Markup {
+fn row(report: &ArchiveReport) -> Html {
     let (tone, state, age) = match report.state {
         ArchiveState::Current(age) => (Tone::Good, "current", Some(age)),
         ArchiveState::Stale(age) => (Tone::Bad, "stale", Some(age)),

@@ -4,7 +4,7 @@ use api::broker::ClusterStatus;
 use api::copy_progress::{CopyList, CopyProgress};
 use diagnosis::{Fetcher, NodeReport, Nodes};
 use erased::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::ui::format;
 
@@ -40,7 +40,7 @@ impl Copies {
     }
 
     /// Renders the table of one service, or nothing if it has no copies.
-    pub(super) fn render(&self, service: &str) -> Markup {
+    pub(super) fn render(&self, service: &str) -> Html {
         let rows: Vec<&CopyRow> = self.rows.iter().filter(|row| row.service == service).collect();
         html! {
             @if !rows.is_empty() {
@@ -57,7 +57,7 @@ impl Copies {
 }
 
 impl CopyRow {
-    fn render(&self) -> Markup {
+    fn render(&self) -> Html {
         let progress = self.progress;
         let time_left = match progress.seconds_left {
             _ if progress.stalled => "stalled".to_owned(),

@@ -5,7 +5,7 @@
 //! holds for every number of nodes and every screen width.
 
 use diagnosis::SERVICES;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::inventory::{Health, Node};
 
@@ -20,7 +20,7 @@ const ROW_HEIGHT: usize = 42;
 /// Longest name that fits the narrowest column.
 const MAX_NAME_CHARS: usize = 24;
 
-pub(super) fn render(nodes: &[Node<'_>]) -> Markup {
+pub(super) fn render(nodes: &[Node<'_>]) -> Html {
     html! {
         div.topology {
             @for service in SERVICES {
@@ -30,7 +30,7 @@ pub(super) fn render(nodes: &[Node<'_>]) -> Markup {
     }
 }
 
-fn tree(service: &str, nodes: &[&Node<'_>]) -> Markup {
+fn tree(service: &str, nodes: &[&Node<'_>]) -> Html {
     let row_y = |row: usize| FIRST_ROW_Y + row * ROW_HEIGHT;
     let last_y = row_y(nodes.len().saturating_sub(1));
     let healthy = nodes.iter().filter(|node| node.health == Health::Healthy).count();
@@ -45,7 +45,7 @@ fn tree(service: &str, nodes: &[&Node<'_>]) -> Markup {
     }
 }
 
-fn leaf(node: &Node<'_>, y: usize) -> Markup {
+fn leaf(node: &Node<'_>, y: usize) -> Html {
     let class = if node.health == Health::Down { "unreachable" } else { node.health.label() };
     let role = if node.service == "replica" { " · primary" } else { " · leader" };
     html! {

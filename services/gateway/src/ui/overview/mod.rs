@@ -18,7 +18,7 @@ use api::gateway::{AvailabilityList, RouteSource};
 use axum::response::Response;
 use chassis::problem::Problem;
 use diagnosis::{Access, Check, GatewayState, Readiness, Survey};
-use maud::{Markup, html};
+use maud::{Html, html};
 use telemetry::trace::WithContext as _;
 
 use super::Dashboard;
@@ -63,7 +63,7 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
     let copies = Box::pin(copies::Copies::fetch(&fetcher, &survey.nodes)).untraced();
     let redis = Box::pin(redis::RedisState::fetch(&fetcher, &survey.nodes)).untraced();
     let (copies, redis) = tokio::join!(copies, redis);
-    let with_copies = |service, table: Markup| html! { (table) (copies.render(service)) };
+    let with_copies = |service, table: Html| html! { (table) (copies.render(service)) };
     let coordinators = with_copies("coordinator", tables::coordinators(&survey.nodes, &nodes));
     let brokers = with_copies("broker", tables::brokers(&survey.nodes, &nodes));
     let replicas = with_copies("replica", tables::replicas(&survey.nodes, &nodes));

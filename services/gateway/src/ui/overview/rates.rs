@@ -1,7 +1,7 @@
 //! Request, error and message rates.
 
 use diagnosis::Survey;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::ui::consumer_groups::AllGroups;
 use crate::ui::history::Series;
@@ -21,7 +21,7 @@ pub(super) async fn render(
     dashboard: &Dashboard,
     survey: &Survey,
     groups: Option<&AllGroups>,
-) -> Markup {
+) -> Html {
     let requests = dashboard.sample_requests().await;
     let totals = totals(survey, groups);
     let sample = |name, total: Option<u64>| {

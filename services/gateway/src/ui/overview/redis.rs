@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use diagnosis::{Fetcher, Nodes};
 use erased::{SortErased as _, join_all};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use crate::ui::format::{self, Tone};
@@ -50,11 +50,11 @@ impl RedisState {
         Self(states)
     }
 
-    pub(super) fn render(&self) -> Markup {
+    pub(super) fn render(&self) -> Html {
         html! { (self.upgrade()) (self.pubsub()) }
     }
 
-    fn upgrade(&self) -> Markup {
+    fn upgrade(&self) -> Html {
         let mut outdated = BTreeSet::new();
         for name in self.0.iter().flat_map(|state| &state.outdated_nodes) {
             outdated.insert(name.as_str());
@@ -73,7 +73,7 @@ impl RedisState {
         }
     }
 
-    fn pubsub(&self) -> Markup {
+    fn pubsub(&self) -> Html {
         if self.0.iter().all(|state| state.pubsub.as_ref().is_none_or(PubSub::is_unused)) {
             return html! {};
         }
@@ -105,7 +105,7 @@ impl PubSub {
             && self.delivered_messages == 0
     }
 
-    fn row(&self, node: &str) -> Markup {
+    fn row(&self, node: &str) -> Html {
         let counts = [
             self.subscribers,
             self.channels,

@@ -3,12 +3,12 @@
 use api::coordinator::MemberRole;
 use api::replica::{ReplicationStatus, Role};
 use diagnosis::{NodeReport, Nodes};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::inventory::{Health, Node};
 use crate::ui::format;
 
-pub(super) fn coordinators(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
+pub(super) fn coordinators(reports: &Nodes, nodes: &[Node<'_>]) -> Html {
     let cluster = reports.coordinator();
     let header = html! { th { "Role" } th.number { "Applied" } th.number { "Lag (entries)" } th.number { "Log size" } };
     let cells = |node: &Node<'_>| {
@@ -46,7 +46,7 @@ pub(super) fn coordinators(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
     }
 }
 
-pub(super) fn brokers(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
+pub(super) fn brokers(reports: &Nodes, nodes: &[Node<'_>]) -> Html {
     let cluster = reports.broker();
     // Each broker knows the lag in the groups that it leads.
     let lag = |name: &str| {
@@ -83,7 +83,7 @@ pub(super) fn brokers(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
     }
 }
 
-pub(super) fn replicas(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
+pub(super) fn replicas(reports: &Nodes, nodes: &[Node<'_>]) -> Html {
     let lag_ms = |status: &ReplicationStatus| {
         if status.role == Role::Primary {
             return None;
@@ -114,7 +114,7 @@ pub(super) fn replicas(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
     table("replica", nodes, &header, cells)
 }
 
-pub(super) fn gateways(nodes: &[Node<'_>]) -> Markup {
+pub(super) fn gateways(nodes: &[Node<'_>]) -> Html {
     table("gateway", nodes, &html! {}, |_| html! {})
 }
 
@@ -122,12 +122,12 @@ pub(super) fn gateways(nodes: &[Node<'_>]) -> Markup {
 fn table(
     service: &str,
     nodes: &[Node<'_>],
-    header: &Markup,
-    cells: impl Fn(&Node<'_>) -> Markup,
-) -> Markup {
+    header: &Html,
+    cells: impl Fn(&Node<'_>) -> Html,
+) -> Html {
     let nodes: Vec<&Node<'_>> = nodes.iter().filter(|node| node.service == service).collect();
     if nodes.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     html! {
         table.nodes {
@@ -150,7 +150,7 @@ fn table(
     }
 }
 
-fn forget_form(node: &Node<'_>) -> Markup {
+fn forget_form(node: &Node<'_>) -> Html {
     html! {
         form method="post" action="/ui/nodes/forget" {
             input type="hidden" name="service" value=(node.service);

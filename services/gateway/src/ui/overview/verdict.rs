@@ -2,7 +2,7 @@
 
 use diagnosis::Finding;
 use erased::SortErased as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::inventory::{Health, Node};
 use crate::ui::format::{self, Tone};
@@ -13,7 +13,7 @@ const VISIBLE_PROBLEMS: usize = 6;
 const MAX_PROBLEMS: usize = 200;
 
 /// Renders the findings of `quartet doctor`, and adds the unhealthy nodes that they do not name.
-pub(super) fn render(mut findings: Vec<Finding>, nodes: &[Node<'_>]) -> Markup {
+pub(super) fn render(mut findings: Vec<Finding>, nodes: &[Node<'_>]) -> Html {
     let unnamed: Vec<Finding> = nodes.iter().filter_map(|node| of_node(node, &findings)).collect();
     findings.extend(unnamed);
     findings.sort_erased_by_key(|finding| (finding.inconclusive, !finding.grave));
@@ -54,15 +54,15 @@ pub(super) fn render(mut findings: Vec<Finding>, nodes: &[Node<'_>]) -> Markup {
 }
 
 /// The verdict shown when the user lacks permission to run the checks.
-pub(super) fn unknown(reason: &str) -> Markup {
+pub(super) fn unknown(reason: &str) -> Html {
     banner(Tone::Neutral, "Health unknown", reason)
 }
 
-fn banner(tone: Tone, title: &str, summary: &str) -> Markup {
+fn banner(tone: Tone, title: &str, summary: &str) -> Html {
     html! { div.verdict.(tone.class()) { strong data-testid="verdict" { (title) } " " span { (summary) } } }
 }
 
-fn item(finding: &Finding) -> Markup {
+fn item(finding: &Finding) -> Html {
     let badge = match finding {
         Finding { inconclusive: true, .. } => format::badge(Tone::Neutral, "skipped"),
         Finding { grave: true, .. } => format::badge(Tone::Bad, "error"),

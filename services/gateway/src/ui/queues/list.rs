@@ -5,7 +5,7 @@ use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use client::broker::QueueDetails;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::{ACKED, SENT, SERVICE, path_of};
@@ -54,7 +54,7 @@ pub(in crate::ui) async fn page(
     };
     let main = html! {
         h1 { "Queues" }
-        (pager.filter_form("Name contains", &Markup::default()))
+        (pager.filter_form("Name contains", &Html::default()))
         (live("queues", &pager.order().title("Queues", "depth"), &content))
         @if context.shows_actions() {
             h2 { "Create a queue" }
@@ -72,7 +72,7 @@ fn table(
     pager: &Pager,
     queues: &[&QueueDetails],
     counts: &ConsumerCounts,
-) -> Markup {
+) -> Html {
     html! {
         table {
             thead {

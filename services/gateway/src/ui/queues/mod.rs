@@ -13,7 +13,7 @@ use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
 use client::broker::QueueDetails;
 use http::{HeaderName, HeaderValue, Method, Uri};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::clients::consumers::{self, ConsumedBy};
 use super::context::{PageContext, Payload};
@@ -55,7 +55,7 @@ pub(super) async fn detail(
     let series = context.dashboard.queue_series(queue);
     let consumers = consumers::section(&context, ConsumedBy::Queue(&name)).await;
     let messages = match &peeked {
-        Ok(Peeked { messages }) if messages.is_empty() => Markup::default(),
+        Ok(Peeked { messages }) if messages.is_empty() => Html::default(),
         Ok(Peeked { messages }) => html! {
             (context.dashboard.queue_messages(messages))
             @if queue.stats.messages > messages.len() as u64 {
@@ -86,7 +86,7 @@ pub(super) async fn detail(
     Ok(render_page(&format!("Queues: {name}"), &flash, &main))
 }
 
-fn statistics(queue: &QueueView) -> Markup {
+fn statistics(queue: &QueueView) -> Html {
     let stats = &queue.stats;
     // Most queues never count any of these.
     let rare_counts = [
@@ -122,7 +122,7 @@ fn statistics(queue: &QueueView) -> Markup {
     }
 }
 
-fn charts(series: &Series) -> Markup {
+fn charts(series: &Series) -> Html {
     html! {
         div.charts {
             (chart::over_time("Messages", &[("all", series.values(MESSAGES))]))
@@ -131,8 +131,8 @@ fn charts(series: &Series) -> Markup {
     }
 }
 
-fn replication(details: &QueueDetails) -> Markup {
-    let Some(group) = &details.queue.placement else { return Markup::default() };
+fn replication(details: &QueueDetails) -> Html {
+    let Some(group) = &details.queue.placement else { return Html::default() };
     let replicas = format::replicas(&group.replicas.len().to_string(), group.wanted.into());
     html! {
         dl {
@@ -145,7 +145,7 @@ fn replication(details: &QueueDetails) -> Markup {
 }
 
 /// Shows exact values, unlike the statistics.
-fn settings(details: &QueueDetails) -> Markup {
+fn settings(details: &QueueDetails) -> Html {
     let spec = &details.queue.config;
     let seconds = |seconds: f64| format!("{seconds} s");
     let overflow = match spec.overflow.unwrap_or_default() {
@@ -181,7 +181,7 @@ fn settings(details: &QueueDetails) -> Markup {
     }
 }
 
-fn forms(caller: &Caller, queue: &QueueView) -> Markup {
+fn forms(caller: &Caller, queue: &QueueView) -> Html {
     html! {
         form method="post" action={ (paths::queue(&queue.name)) "/send" } {
             label { "Message" textarea name="data" rows="3" required {} }
@@ -195,7 +195,7 @@ fn forms(caller: &Caller, queue: &QueueView) -> Markup {
     }
 }
 
-fn admin_forms(queue: &QueueView) -> Markup {
+fn admin_forms(queue: &QueueView) -> Html {
     let url = |action: &str| format!("{}/{action}", paths::queue(&queue.name));
     html! {
         form.row method="post" action=(url("redrive")) {

@@ -3,7 +3,7 @@
 use chassis::problem::Problem;
 use client::broker::{BindingList, QueueConsumer, QueueConsumerList, QueueDetails, QueueOptions};
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::ui::context::NodeReader;
 use crate::ui::exchanges::{self, bindings};
@@ -13,7 +13,7 @@ use crate::ui::page::live;
 use crate::ui::pager::{PAGE_ROWS, Pager};
 
 /// Renders the options that are set, as entries of a `dl` element.
-pub(super) fn option_facts(details: &QueueDetails) -> Markup {
+pub(super) fn option_facts(details: &QueueDetails) -> Html {
     let options = &details.options;
     let limit = options.length_limit.clone().unwrap_or_default();
     let seconds = |seconds: f64| format!("{seconds} s");
@@ -39,8 +39,8 @@ pub(super) fn option_facts(details: &QueueDetails) -> Markup {
     }
 }
 
-fn dead_letter_facts(options: &QueueOptions) -> Markup {
-    let Some(target) = &options.dead_letter_exchange else { return Markup::default() };
+fn dead_letter_facts(options: &QueueOptions) -> Html {
+    let Some(target) = &options.dead_letter_exchange else { return Html::default() };
     let exchange = if target.exchange.is_empty() {
         html! { "the default exchange" }
     } else {
@@ -54,7 +54,7 @@ fn dead_letter_facts(options: &QueueOptions) -> Markup {
 }
 
 /// Renders the bindings and the connected consumers of the queue at `path`.
-pub(super) async fn sections(broker: &NodeReader<'_>, path: &str, pager: &Pager) -> Markup {
+pub(super) async fn sections(broker: &NodeReader<'_>, path: &str, pager: &Pager) -> Html {
     let bindings_path = format!("{path}/bindings");
     let consumers_path = format!("{path}/consumers");
     let (binding_list, consumer_list) = tokio::join!(
@@ -71,18 +71,18 @@ pub(super) async fn sections(broker: &NodeReader<'_>, path: &str, pager: &Pager)
     }
 }
 
-fn section(id: &str, title: &str, content: Result<Markup, Problem>) -> Markup {
+fn section(id: &str, title: &str, content: Result<Html, Problem>) -> Html {
     match content {
         Ok(content) => live(id, title, &content),
         // A broker of 0.2.0 has neither list.
-        Err(problem) if problem.details().status == StatusCode::NOT_FOUND => Markup::default(),
+        Err(problem) if problem.details().status == StatusCode::NOT_FOUND => Html::default(),
         Err(problem) => live(id, title, &html! { p.problem { (problem.details().detail) } }),
     }
 }
 
-fn consumer_table(consumers: &[QueueConsumer]) -> Markup {
+fn consumer_table(consumers: &[QueueConsumer]) -> Html {
     if consumers.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     html! {
         table {
@@ -112,7 +112,7 @@ fn consumer_table(consumers: &[QueueConsumer]) -> Markup {
     }
 }
 
-fn state(consumer: &QueueConsumer) -> Markup {
+fn state(consumer: &QueueConsumer) -> Html {
     let is_at_limit = consumer.prefetch.is_some_and(|limit| consumer.in_flight >= limit.into());
     html! {
         @if !consumer.active { (format::badge(Tone::Neutral, "waiting")) }

@@ -3,7 +3,7 @@
 use api::replica::{CollectionKind, Consistency, Element, ElementsResponse, StreamStatus};
 use bytes::Bytes;
 use chassis::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::StoreKey;
 use super::value::{self, Row, decoded};
@@ -32,7 +32,7 @@ pub(super) async fn read(
 }
 
 /// Renders the elements of a page. `id` must be unique on the page of the dashboard.
-pub(super) fn table(id: &str, page: &ElementsResponse) -> Markup {
+pub(super) fn table(id: &str, page: &ElementsResponse) -> Html {
     let cells: Vec<Vec<Bytes>> =
         page.elements.iter().map(|element| cells(page.kind, element)).collect();
     let mut rows = Vec::new();
@@ -67,7 +67,7 @@ fn entry_fields(entry: &Element) -> Bytes {
 }
 
 /// Renders the links from the page at `cursor` to the first and to the next page.
-pub(super) fn page_links(key: &StoreKey, cursor: &str, page: &ElementsResponse) -> Markup {
+pub(super) fn page_links(key: &StoreKey, cursor: &str, page: &ElementsResponse) -> Html {
     html! {
         nav.pager aria-label="Pagination" {
             @if !cursor.is_empty() { a href=(key.page()) { "First page" } }
@@ -76,7 +76,7 @@ pub(super) fn page_links(key: &StoreKey, cursor: &str, page: &ElementsResponse) 
     }
 }
 
-pub(super) fn groups(stream: &StreamStatus) -> Markup {
+pub(super) fn groups(stream: &StreamStatus) -> Html {
     if stream.groups.is_empty() {
         return html! { p.quiet { "The stream has no consumer groups." } };
     }

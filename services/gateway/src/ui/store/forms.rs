@@ -14,7 +14,7 @@ use axum::response::Response;
 use chassis::Caller;
 use chassis::problem::Problem;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::value::Value;
@@ -29,7 +29,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 /// Maximum size of a value that the page of its key can edit.
 const MAX_EDITED_BYTES: usize = 256 << 10;
 
-pub(super) fn set_form(database: u8) -> Markup {
+pub(super) fn set_form(database: u8) -> Html {
     html! {
         form method="post" action=(PATH) {
             input type="hidden" name="db" value=(database);
@@ -45,7 +45,7 @@ pub(super) fn set_form(database: u8) -> Markup {
     }
 }
 
-pub(super) fn edit_form(key: &StoreKey, item: &Item, value: &[u8]) -> Markup {
+pub(super) fn edit_form(key: &StoreKey, item: &Item, value: &[u8]) -> Html {
     // A browser would change a carriage return or a NUL.
     let is_editable = |text: &&str| text.len() <= MAX_EDITED_BYTES && !text.contains(['\r', '\0']);
     let Some(text) = str::from_utf8(value).ok().filter(is_editable) else {
@@ -62,7 +62,7 @@ pub(super) fn edit_form(key: &StoreKey, item: &Item, value: &[u8]) -> Markup {
     }
 }
 
-pub(super) fn ttl_form(key: &StoreKey) -> Markup {
+pub(super) fn ttl_form(key: &StoreKey) -> Html {
     html! {
         div.row {
             form.row method="post" action="/ui/store/ttl" {
@@ -76,9 +76,9 @@ pub(super) fn ttl_form(key: &StoreKey) -> Markup {
 }
 
 /// Renders nothing if the caller may not delete the key.
-pub(super) fn delete_form(caller: &Caller, key: &StoreKey) -> Markup {
+pub(super) fn delete_form(caller: &Caller, key: &StoreKey) -> Html {
     if caller.may(Role::Write, key.stored()).is_err() {
-        return Markup::default();
+        return Html::default();
     }
     html! {
         form.row.confirmed method="post" action="/ui/store/delete" {

@@ -6,7 +6,7 @@ use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use http::Uri;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::elements::{self, PageRequest};
@@ -101,7 +101,7 @@ async fn read(
     }
 }
 
-fn paged_elements(key: &StoreKey, cursor: &str, page: &ElementsResponse) -> Markup {
+fn paged_elements(key: &StoreKey, cursor: &str, page: &ElementsResponse) -> Html {
     html! {
         @if let Some(stream) = page.stream.as_ref().filter(|_| cursor.is_empty()) {
             (live("groups", "Consumer groups", &elements::groups(stream)))
@@ -120,7 +120,7 @@ fn details(
     value: &Value,
     ttl: Option<u64>,
     page: Option<&ElementsResponse>,
-) -> Markup {
+) -> Html {
     let size = page.map(|page| value::length(page.kind, page.length)).or_else(|| value.size());
     html! {
         dl {

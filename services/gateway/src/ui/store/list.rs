@@ -8,7 +8,7 @@ use chassis::extract::Query;
 use chassis::problem::Problem;
 use futures_util::{StreamExt as _, stream};
 use http::{StatusCode, Uri};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::elements::{self, PageRequest};
@@ -82,7 +82,7 @@ pub(in crate::ui) async fn page(
     Ok(response)
 }
 
-fn page_links(prefix: &StoreKey, start: &str, next: Option<&str>) -> Markup {
+fn page_links(prefix: &StoreKey, start: &str, next: Option<&str>) -> Html {
     let first =
         link(PATH, &[("prefix", &escaped(&prefix.name)), ("db", &prefix.database_parameter())]);
     html! {
@@ -99,13 +99,13 @@ async fn table(
     keys: &Page,
     database: u8,
     now_ms: u64,
-) -> Markup {
+) -> Html {
     if keys.items.is_empty() {
         return html! { p.quiet { "No matching keys." } };
     }
     let rows: Vec<_> =
         keys.items.iter().map(|item| row(caller, replica, item, database, now_ms)).collect();
-    let rows: Vec<Markup> = stream::iter(rows).buffered(CONCURRENT_PREVIEWS).collect().await;
+    let rows: Vec<Html> = stream::iter(rows).buffered(CONCURRENT_PREVIEWS).collect().await;
     html! {
         table {
             thead { tr { th { "Key" } th { "Value" } th { "Type" } th.number { "Size" } th.number { "TTL" } (actions_header()) } }
@@ -120,7 +120,7 @@ async fn row(
     item: &Item,
     database: u8,
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let key = StoreKey::of_item(database, item);
     let value = Value::of(item);
     let id = format!("value-{}", item.key);

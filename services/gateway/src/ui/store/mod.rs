@@ -10,7 +10,7 @@ use api::problem::Code;
 use api::replica::{Consistency, Item, Page};
 use chassis::problem::Problem;
 use http::Uri;
-use maud::{Markup, html};
+use maud::{Html, html};
 use percent_encoding::percent_decode_str;
 
 use super::context::NodeReader;
@@ -80,7 +80,7 @@ impl StoreKey {
         link(PATH, &[("db", &self.database_parameter())])
     }
 
-    fn hidden_fields(&self) -> Markup {
+    fn hidden_fields(&self) -> Html {
         html! {
             input type="hidden" name="key" value=(escaped(&self.name));
             input type="hidden" name="db" value=(self.database);

@@ -4,7 +4,7 @@ use api::replica::{CollectionKind, Item};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use maud::{Markup, html};
+use maud::{Html, html};
 use redis::{CollectionType, StoredCollection};
 
 use crate::ui::format;
@@ -131,7 +131,7 @@ pub(super) fn rows(collection: &StoredCollection) -> impl Iterator<Item = Row<'_
 }
 
 /// Renders some elements of a collection. `id` must be unique on the page.
-pub(super) fn table(id: &str, kind: CollectionKind, rows: &[Row<'_>]) -> Markup {
+pub(super) fn table(id: &str, kind: CollectionKind, rows: &[Row<'_>]) -> Html {
     let cell = |row: &Row<'_>, column: usize, item: &[u8]| {
         // Clients address the fields of a hash and the members of a set by their exact names.
         let is_name = column == 0 && kind != CollectionKind::List;

@@ -5,7 +5,7 @@ use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use erased::SortErased as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{SERVICE, partitions_down};
 use crate::ui::clients::counts::ConsumerCounts;
@@ -48,7 +48,7 @@ pub(in crate::ui) async fn page(
     let limits = storage_limits::section(&context).await;
     let main = html! {
         h1 { "Topics" }
-        (pager.filter_form("Name contains", &Markup::default()))
+        (pager.filter_form("Name contains", &Html::default()))
         (live("topics", &pager.order().title("Topics", "messages"), &content))
         @if context.shows_actions() {
             h2 { "Create a topic" }
@@ -68,7 +68,7 @@ fn table(
     pager: &Pager,
     topics: &[&TopicView],
     counts: &ConsumerCounts,
-) -> Markup {
+) -> Html {
     html! {
         table {
             thead {

@@ -14,7 +14,7 @@ use api::broker::{KeyHash, TopicView};
 use axum::response::Response;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use self::cursor::MessagePage;
@@ -78,7 +78,7 @@ pub(super) async fn detail(
         Box::pin(capture::section(&broker, &path, delete_button(Kind::TopicCapture))),
     );
     let messages = match &messages {
-        Ok(_) if topic.messages == 0 => Markup::default(),
+        Ok(_) if topic.messages == 0 => Html::default(),
         Ok(_) if !is_listed => html! {
             p { a href={ (paths::topic(&name)) "/messages" } { "Read the newest messages of all " (topic.partitions) " partitions" } }
         },
@@ -122,7 +122,7 @@ pub(super) async fn detail(
     Ok(render_page(&format!("Topics: {name}"), &flash, &main))
 }
 
-fn statistics(topic: &TopicView, series: &Series) -> Markup {
+fn statistics(topic: &TopicView, series: &Series) -> Html {
     html! {
         dl {
             (format::fact("Messages", &html! { (format::count(topic.messages)) " (" (format::bytes(topic.bytes)) ")" (partitions_down(topic)) }))
@@ -133,7 +133,7 @@ fn statistics(topic: &TopicView, series: &Series) -> Markup {
 }
 
 /// Renders the number of replicas that each partition has, as a range if they differ.
-fn replicas(topic: &TopicView) -> Markup {
+fn replicas(topic: &TopicView) -> Html {
     let counts = topic.placement.iter().map(|group| group.replicas.len());
     let actual = match counts.clone().min().zip(counts.max()) {
         Some((min, max)) if min == max => min.to_string(),
@@ -143,7 +143,7 @@ fn replicas(topic: &TopicView) -> Markup {
     format::replicas(&actual, topic.replicas)
 }
 
-fn settings(detail: &TopicDetail) -> Markup {
+fn settings(detail: &TopicDetail) -> Html {
     let TopicDetail { topic, key_hash, kafka_settings, .. } = detail;
     let facts = [
         ("Retention time", format::limit(topic.retention.seconds.map(format::exact_seconds))),
@@ -171,11 +171,11 @@ fn settings(detail: &TopicDetail) -> Markup {
 }
 
 /// A list can be empty, and a list of replicas can have thousands of elements.
-fn setting_value(name: &str, value: &str) -> Markup {
+fn setting_value(name: &str, value: &str) -> Html {
     html! { @if value.is_empty() { span.quiet { "empty" } } @else { (format::expandable(name, value)) } }
 }
 
-fn partitions(detail: &TopicDetail, pager: &Pager) -> Markup {
+fn partitions(detail: &TopicDetail, pager: &Pager) -> Html {
     let topic = &detail.topic;
     let (rows, links) = pager.select_on(&paths::topic(&topic.name), &topic.partition_stats);
     html! {
@@ -208,7 +208,7 @@ fn partitions(detail: &TopicDetail, pager: &Pager) -> Markup {
 }
 
 /// Marks the totals of a topic as incomplete if they omit partitions.
-fn partitions_down(topic: &TopicView) -> Markup {
+fn partitions_down(topic: &TopicView) -> Html {
     let down = (topic.partitions as usize).saturating_sub(topic.partition_stats.len());
     html! { @if down > 0 { " " span.bad { (down) " of " (topic.partitions) " partitions down" } } }
 }

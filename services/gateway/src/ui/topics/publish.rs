@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use chassis::extract::Path;
 use chassis::problem::Problem;
 use http::{HeaderName, HeaderValue, Method};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::SERVICE;
@@ -18,7 +18,7 @@ use crate::ui::messages::KEY_ENCODING;
 use crate::ui::page::{FormOutcome, redirect_with_flash};
 use crate::ui::paths;
 
-pub(super) fn form(topic: &TopicView) -> Markup {
+pub(super) fn form(topic: &TopicView) -> Html {
     html! {
         form method="post" action={ (paths::topic(&topic.name)) "/publish" } {
             label { "Message" textarea name="data" rows="3" required {} }

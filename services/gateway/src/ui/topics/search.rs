@@ -8,7 +8,7 @@ use api::problem::Code;
 use axum::response::Response;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -84,7 +84,7 @@ impl SearchQuery {
         link(&format!("{}/messages", paths::topic(topic)), &fields)
     }
 
-    fn form(&self, topic: &TopicView) -> Markup {
+    fn form(&self, topic: &TopicView) -> Html {
         html! {
             form.row.search method="get" action={ (paths::topic(&topic.name)) "/messages" } {
                 label {
@@ -144,7 +144,7 @@ async fn results(
     reader: &PartitionReader<'_>,
     topic: &TopicView,
     query: &SearchQuery,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let partitions = query.partitions(topic)?;
     let start = query.start()?;
     let MessagePage { messages, next } = match &start {

@@ -60,6 +60,7 @@ impl Http1Connection {
 
     /// Sends a request and waits for the response headers. A request that was never written is
     /// returned with the error.
+    #[expect(clippy::result_large_err, reason = "hyper returns the unsent request in its error")]
     pub(crate) fn send(
         &mut self,
         request: Request<OutboundBody>,

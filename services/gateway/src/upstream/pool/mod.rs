@@ -397,6 +397,7 @@ impl Connection {
     /// Sends a request. A request that was never written is returned with the error.
     ///
     /// This is not an `async fn`, whose future would hold another copy of the request.
+    #[expect(clippy::result_large_err, reason = "hyper returns the unsent request in its error")]
     pub(crate) fn send(
         &mut self,
         request: Request<OutboundBody>,

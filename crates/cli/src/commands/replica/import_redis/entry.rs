@@ -94,7 +94,8 @@ impl ValueType {
     pub(super) fn write_arguments(&self, mut items: Vec<Bytes>) -> Vec<Bytes> {
         if self.name == "zset" {
             // ZRANGE returns each member before its score, and ZADD takes the score first.
-            for pair in items.chunks_exact_mut(2) {
+            let (pairs, _) = items.as_chunks_mut::<2>();
+            for pair in pairs {
                 pair.swap(0, 1);
                 pair[0] = normalized_score(&pair[0]);
             }

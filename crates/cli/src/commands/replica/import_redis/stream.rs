@@ -50,8 +50,9 @@ impl<'a> InfoFields<'a> {
     }
 
     fn get(&self, name: &str) -> Option<&'a Reply> {
-        self.0.chunks_exact(2).find_map(|pair| match &pair[0] {
-            Reply::Bulk(found) if found == name => Some(&pair[1]),
+        let (pairs, _) = self.0.as_chunks();
+        pairs.iter().find_map(|[field, value]| match field {
+            Reply::Bulk(found) if found == name => Some(value),
             _ => None,
         })
     }

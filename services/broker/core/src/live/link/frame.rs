@@ -220,7 +220,7 @@ fn decode_message(body: &[u8]) -> Option<Frame<'_>> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

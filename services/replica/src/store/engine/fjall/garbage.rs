@@ -83,7 +83,7 @@ impl Garbage {
             written += change.new.map_or(0, |(_, new)| new.bytes);
         }
         let shrink = |shrunk: u64| Some((shrunk + replaced).saturating_sub(written));
-        _ = self.shrunk_bytes.fetch_update(Relaxed, Relaxed, shrink);
+        _ = self.shrunk_bytes.try_update(Relaxed, Relaxed, shrink);
         self.written_bytes.fetch_add(written, Relaxed);
     }
 }

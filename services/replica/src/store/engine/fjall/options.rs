@@ -40,7 +40,7 @@ mod tests {
 
     use fjall::{AbstractTree as _, Database};
     use rand::rngs::StdRng;
-    use rand::{RngCore as _, SeedableRng as _};
+    use rand::{Rng as _, SeedableRng as _};
 
     use super::*;
 
