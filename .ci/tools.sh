@@ -43,17 +43,18 @@ rust_component() {
     cargo "$1" --version 2>/dev/null || rustup component add "$2" || { skip "cannot install $2" && exit; }
 }
 
-# The version must read the rustdoc format of the toolchain: 57 for Rust 1.95.
+# The version must read the rustdoc format of the toolchain.
 install_semver_checks() {
     local directory="$target/tools/semver-checks"
     CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 \
-        cargo install --locked --quiet cargo-semver-checks --version 0.51.0 --root "$directory" &&
+        cargo install --locked --quiet cargo-semver-checks --version 0.52.0 --root "$directory" &&
         PATH="$directory/bin:$PATH"
 }
 
 # The version must be that of the compiler's LLVM.
 install_llvm_profdata() {
     local version
+    if rustup component add llvm-tools; then return; fi
     version=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
     debian_program "llvm-profdata-$version" "llvm-$version"
 }
@@ -93,9 +94,10 @@ provide() {
                 debian_program containerd containerd && provide kubectl && find_kubernetes &&
                 find_conda_package kubernetes-node 1.34 && find_conda_package coredns 1
             ;;
-        npm) has npm || find_conda_package nodejs 22 ;;
+        npm) has npm || find_conda_package nodejs 26 ;;
+        # An older Go downloads the version that a go.mod requires.
         go) has go || find_conda_package go 1.26 go-nocgo ;;
-        java) debian_program javac default-jdk-headless && debian_program mvn maven ;;
+        java) { has javac || find_conda_package openjdk 25; } && debian_program mvn maven ;;
         clients:*:*) install_clients "${1#clients:}" ;;
         *) die "no rule installs '$1'; add one to .ci/tools.sh" ;;
     esac

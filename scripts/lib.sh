@@ -189,7 +189,7 @@ with_programs() {
 
 # qa MODULE ARGUMENTS...: runs a Python check from scripts/qa with the built programs on PATH.
 qa() {
-    command -v python3 >/dev/null || die "python3 is not on PATH; this check needs Python 3.11 or later"
+    command -v python3 >/dev/null || die "python3 is not on PATH; this check needs Python 3.15 or later"
     with_programs python3 -m "qa.$1" "${@:2}"
 }
 
@@ -204,5 +204,5 @@ prepare_browser() {
     export CHROMIUM
     echo '{"private": true, "type": "module"}' >"$1/package.json"
     (cd "$1" && PLAYWRIGHT_SKIP_BROWSER_DOWNLOAD=1 npm install --no-audit --no-fund --silent \
-        playwright-core@1.57.0) || { echo "playwright-core could not be installed from npm"; return 1; }
+        playwright-core@1.66.1) || { echo "playwright-core could not be installed from npm"; return 1; }
 }

@@ -97,7 +97,7 @@ def serve(port: int, route: str, handle: Callable[[Order], None]) -> None:
             try:
                 body = json.loads(self.rfile.read(int(self.headers.get("content-length", 0))))
                 order = {"id": int(self.path.removeprefix(f"{route}/")), "item": body["item"]}
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 self.send_error(400, f'expected PUT {route}/NUMBER with a body such as {{"item": "tea"}}')
                 return
             try:

@@ -27,7 +27,7 @@ find_profile_tools() {
     llvm=$(compiler_property "LLVM version")
     llvm=${llvm%%.*}
     if ! command -v openssl >/dev/null || ! python3 -c 'import tomllib' 2>/dev/null; then
-        echo "warning: building without a profile, because the training needs openssl and Python 3.11 or later" >&2
+        echo "warning: building without a profile, because the training needs openssl and Python 3.15 or later" >&2
         return 1
     fi
     if [ -n "${LLVM_PROFDATA:-}" ]; then

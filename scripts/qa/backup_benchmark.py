@@ -1,7 +1,5 @@
 """Measures the time and the extra memory of a broker backup and restore."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

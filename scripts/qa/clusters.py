@@ -1,7 +1,5 @@
 """Clusters of brokers, and of the system whose protocol they serve, behind one interface."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """Starts Quartet's servers through `quartet up`. docs/reference/test-clusters.md describes its input and output."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Measures what each of our layers adds to a minimal hyper server and proxy."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

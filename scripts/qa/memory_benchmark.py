@@ -5,8 +5,6 @@ service and never read them. Each service runs with its default settings, first 
 then with ten times as many. A service that exceeds its Kubernetes memory limit is killed, as in a container.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import json

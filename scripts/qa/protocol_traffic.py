@@ -23,7 +23,7 @@ NAME = "protocols"
 def is_rejected(call: Callable[[], object]) -> bool:
     try:
         call()
-    except (amqp.AmqpError, kafka.KafkaError, nats.NatsError, redis.RedisError):
+    except amqp.AmqpError, kafka.KafkaError, nats.NatsError, redis.RedisError:
         return True
     return False
 

@@ -37,7 +37,7 @@ class Item:
     line: int
     target: list[str] = field(default_factory=list)
     """The path that a `use` imports, or the type of an `impl` block."""
-    members: list["Item"] = field(default_factory=list)
+    members: list[Item] = field(default_factory=list)
 
 
 @dataclass

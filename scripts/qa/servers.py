@@ -1,7 +1,5 @@
 """Starts single nodes on fixed ports through `qa.launcher`, and sends HTTP requests to them."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

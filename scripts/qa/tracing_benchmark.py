@@ -1,7 +1,5 @@
 """Measures the request rate and CPU time of the hot paths at several sampling ratios and both levels of detail."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Loads a server with `wrk`, gives a proxy its upstream, and reads the CPU time of a process."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

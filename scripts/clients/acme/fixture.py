@@ -1,7 +1,5 @@
 """The base class of the tests: gateways with ACME sites."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

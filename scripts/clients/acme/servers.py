@@ -1,7 +1,5 @@
 """Pebble, its DNS server and HAProxy. Their ports are fixed, because the network namespace is private."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

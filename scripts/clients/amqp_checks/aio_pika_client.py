@@ -104,7 +104,7 @@ async def rounds(url: str, queue_name: str, size: int) -> None:
                 try:
                     await channel.default_exchange.publish(aio_pika.Message(body), queue_name)
                     return
-                except (AMQPError, ChannelInvalidStateError, ConnectionError):
+                except AMQPError, ChannelInvalidStateError, ConnectionError:
                     await asyncio.sleep(0.1)
 
     await queue.consume(on_message)

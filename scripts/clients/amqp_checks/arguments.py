@@ -1,7 +1,5 @@
 """Scenarios that try the types, ranges and defaults of every argument. Each step has a unique name."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any
 

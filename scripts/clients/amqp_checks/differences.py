@@ -1,7 +1,5 @@
 """The accepted differences from RabbitMQ in the steps of `arguments.py`. The reference of the broker lists them too."""
 
-from __future__ import annotations
-
 import re
 
 from .transcript import Failure, Step

@@ -1,7 +1,5 @@
 """Seeded scenarios whose results are the same on every correct server. Each one fills a `Transcript`."""
 
-from __future__ import annotations
-
 import random
 import struct
 from typing import Any

@@ -1,7 +1,5 @@
 """Brokers with AMQP listeners, and RabbitMQ, behind one interface. All servers listen on loopback only."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from abc import abstractmethod

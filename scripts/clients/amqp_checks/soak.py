@@ -149,7 +149,11 @@ class Load:
 
     def await_progress(self) -> None:
         before = self.progress()
-        wait_until("the AMQP clients advance", lambda: all(map(operator.gt, self.progress(), before)), WAIT_SECONDS)
+        wait_until(
+            "the AMQP clients advance",
+            lambda: all(map(operator.gt, self.progress(), before, strict=True)),
+            WAIT_SECONDS,
+        )
 
     def forget_deleted_queues(self) -> bool:
         """Returns true if no temporary queue is left."""

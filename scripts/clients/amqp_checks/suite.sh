@@ -20,9 +20,9 @@
 #   celery     two Celery workers with rpc:// results and remote control
 #   node       amqplib; needs npm
 #   go         amqp091-go; needs Go
-#   java       the Java client, with automatic recovery; needs Java 17 and Maven
-#   spring     Spring AMQP; needs Java 17 and Maven
-#   jms        a Spring Boot JMS application, also on ActiveMQ; needs Java 17 and Maven; not for --rabbitmq
+#   java       the Java client, with automatic recovery; needs Java 25 and Maven
+#   spring     Spring AMQP; needs Java 25 and Maven
+#   jms        a Spring Boot JMS application, also on ActiveMQ; needs Java 25 and Maven; not for --rabbitmq
 #
 # The benchmark measures the brokers and RabbitMQ with the same Go client; see `scripts/bench suite amqp --help`.
 
@@ -59,16 +59,16 @@ install_jms() {
 }
 
 install_tool() {
-    local pika=pika==1.4.4
+    local pika=pika==1.5.2
     install_python_packages "$tools/python" "$pika" || return
     [ -z "$against_original" ] || find_rabbitmq || return
     case "$1" in
         differential) find_rabbitmq ;;
-        protocols) install_python_packages "$tools/protocols" "$pika" boto3==1.44.5 confluent-kafka==2.16.2 ;;
-        aio_pika) install_python_packages "$tools/aio_pika" aio-pika==10.2.1 ;;
+        protocols) install_python_packages "$tools/protocols" "$pika" boto3==1.45.15 confluent-kafka==2.16.2 ;;
+        aio_pika) install_python_packages "$tools/aio_pika" aio-pika==10.2.11 ;;
         celery) install_python_packages "$tools/celery" celery==5.7.0 ;;
         flower) install_python_packages "$tools/flower" celery==5.7.0 flower==2.2.0 ;;
-        node) install_node_packages "$tools" amqplib@2.4.4 ;;
+        node) install_node_packages "$tools" amqplib@2.4.6 ;;
         go) go build -C "$suite/go" -o "$tools/go/" ./client ./bench ;;
         java | spring)
             mvn --quiet --batch-mode --file "$suite/java" dependency:copy-dependencies -DoutputDirectory="$tools/java" &&

@@ -1,7 +1,5 @@
 """Runs operations with pika, and records what the server responds, for a comparison of two servers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress
@@ -90,7 +88,7 @@ class Client:
             return [vars(message.method) for message in error.messages]
         except NackError:
             return "nack"
-        except (ChannelClosedByBroker, ConnectionClosedByBroker):
+        except ChannelClosedByBroker, ConnectionClosedByBroker:
             return failures.pop()
         return vars(result.method) if isinstance(result, pika.frame.Method) else result
 

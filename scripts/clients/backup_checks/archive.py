@@ -1,7 +1,5 @@
 """Runs `quartet backup` on one archive."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """A cluster of one service with a token, and two collections of records in it."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os
@@ -65,7 +63,7 @@ class Cluster:
         """Returns None unless the request has succeeded."""
         try:
             response = servers.request(node.port(), method, path, body, {"authorization": f"Bearer {self.token}"})
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
         return response if response.status < 300 else None
 

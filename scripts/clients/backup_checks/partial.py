@@ -1,7 +1,5 @@
 """The steps that all tests of `quartet backup restore-into` share."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """SeaweedFS with its S3 API on loopback."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal
@@ -46,7 +44,7 @@ class S3Server:
         try:
             # The filer creates the bucket with its first file.
             return self.put("ready") and servers.request(S3_PORT, "GET", "/status").status == 200
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
     def put(self, key: str) -> bool:

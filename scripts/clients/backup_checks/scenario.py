@@ -1,7 +1,5 @@
 """The scenario that all faults share: load, a fault, a mistake, a restore, and further use."""
 
-from __future__ import annotations
-
 import itertools
 import tempfile
 import threading

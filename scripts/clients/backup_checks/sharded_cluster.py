@@ -1,7 +1,5 @@
 """A replica store with several groups."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

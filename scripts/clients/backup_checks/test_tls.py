@@ -41,7 +41,7 @@ class TlsCluster(Cluster):
             connection.request(method, path, encoded, {"authorization": f"Bearer {self.token}"})
             response = connection.getresponse()
             return servers.Response(response.status, {}, response.read()) if response.status < 300 else None
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
         finally:
             connection.close()

@@ -1,7 +1,5 @@
 """The requests for each shape."""
 
-from __future__ import annotations
-
 import base64
 from dataclasses import dataclass, field, replace
 

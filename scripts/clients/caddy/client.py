@@ -1,7 +1,5 @@
 """Sends a request exactly as it is written, and records the compared parts of the response."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

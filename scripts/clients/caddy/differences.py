@@ -1,7 +1,5 @@
 """The intended differences from Caddy, each with its reason and the gateway's exact values."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from .servers import MODIFIED, PORTS

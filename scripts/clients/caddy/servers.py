@@ -1,7 +1,5 @@
 """The servers and their files. The network namespace is private, so the proxies take turns on ports 80 and 443."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Records Caddy's responses, applies the intended differences, and expects the result from the gateway."""
 
-from __future__ import annotations
-
 import ssl
 import tempfile
 import unittest

@@ -54,7 +54,7 @@ install_tool() {
         command) find_consul ;;
         python)
             # Each client has its own environment, because both provide the module `consul`.
-            install_python_packages "$tools/py-consul" py-consul==1.8.0 &&
+            install_python_packages "$tools/py-consul" py-consul==1.9.0 &&
                 install_python_packages "$tools/python-consul2" python-consul2==0.1.5
             ;;
         dns) install_dnspython ;;
@@ -64,7 +64,7 @@ install_tool() {
         traefik) find_conda_package traefik 3.7 ;;
         patroni)
             find_postgres &&
-                install_python_packages "$tools/patroni" 'patroni[consul,psycopg3]==4.1.5' 'psycopg[binary]'
+                install_python_packages "$tools/patroni" 'patroni[consul,psycopg3]==4.1.6' 'psycopg[binary]'
             ;;
         differential) find_consul && install_dnspython ;;
     esac

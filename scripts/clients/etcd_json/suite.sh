@@ -12,7 +12,7 @@ ci_steps() {
     step full etcd-json programs "etcd's JSON API with etcd3gw and tooz" scripts/test-suite etcd_json
 }
 
-install_tool() { install_python_packages "$tools/python" etcd3gw==2.7.0 tooz==9.1.0; }
+install_tool() { install_python_packages "$tools/python" etcd3gw==2.8.0 tooz==9.2.0; }
 
 run_part() {
     local port ports

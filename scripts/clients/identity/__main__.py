@@ -1,7 +1,5 @@
 """Runs every scenario behind Traefik and behind the gateway, with HTTP/1.1 and HTTP/2."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

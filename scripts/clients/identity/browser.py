@@ -1,7 +1,5 @@
 """An HTTP and WebSocket client with a cookie jar, which fills in the provider's forms."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

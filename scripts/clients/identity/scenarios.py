@@ -1,7 +1,5 @@
 """The actions of a user, each with the result that it must have."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable

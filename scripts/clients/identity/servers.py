@@ -1,7 +1,5 @@
 """Runs one proxy in front of oauth2-proxy, the OpenID Connect provider and the application."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

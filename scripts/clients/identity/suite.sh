@@ -14,8 +14,8 @@ install_tool() {
     has_programs openssl python3 &&
         find_conda_package oauth2-proxy 7.15.1 &&
         find_conda_package traefik 3.7 &&
-        install_python_packages "$tools/python" 'httpx[http2]==0.28.1' websockets==17.4 &&
-        install_node_packages "$tools/node" oidc-provider@9.13.3 ws@8.18.3
+        install_python_packages "$tools/python" 'httpx[http2]==0.29.0' websockets==17.4 &&
+        install_node_packages "$tools/node" oidc-provider@9.17.0 ws@8.23.4
 }
 
 run_part() {

@@ -21,12 +21,12 @@ CHECK_INTERVAL_SECONDS = 1
 class JavaProcess:
     """A context manager that runs a program, and adds the end of its log to an exception."""
 
-    def __init__(self, jars: str, arguments: list[str], variables: dict[str, str]) -> None:
+    def __init__(self, arguments: list[str], variables: dict[str, str]) -> None:
         self.temporary = tempfile.TemporaryDirectory()
         self.directory = Path(self.temporary.name)
         self.log = self.directory / "log"
         logging = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dorg.slf4j.simpleLogger.showDateTime=true"]
-        self.command = ["java", "-XX:TieredStopAtLevel=1", *SMALL_JVM, *logging, "-cp", f"{TOOLS}/{jars}/*", *arguments]
+        self.command = ["java", "-XX:TieredStopAtLevel=1", *SMALL_JVM, *logging, "-cp", f"{TOOLS}/java/*", *arguments]
         self.variables = environment() | variables
 
     def __enter__(self) -> Self:
@@ -74,7 +74,7 @@ class MirrorMaker(JavaProcess):
         variables = {"TARGET_REPLICAS": str(target.replicas)}
         variables |= connection_variables("SOURCE", source, "read")
         variables |= connection_variables("TARGET", target, "admin")
-        super().__init__("mirrormaker", ["org.apache.kafka.connect.mirror.MirrorMaker", "mm2.properties"], variables)
+        super().__init__(["org.apache.kafka.connect.mirror.MirrorMaker", "mm2.properties"], variables)
         texts = [(MIRRORMAKER_FILES / name).read_text() for name in ("mm2.properties", *further_files)]
         (self.directory / "mm2.properties").write_text("".join(texts))
 

@@ -11,17 +11,17 @@
 #   salvage a salvage of compressed batches and of transactions
 #   compaction  librdkafka and kafka-python with compacted topics, also while leaders are killed
 #   faults  an idempotent producer and a group while brokers are killed and paused, and after a restore
-#   java    the Java client, also at a stalled leader, its command-line tools and Kafka Streams; needs Java 17 and Maven
-#   tools   Kafka's tools for brokers, replicas and leaders; needs Java 17 and Maven
+#   java    the Java client, also at a stalled leader, its command-line tools and Kafka Streams; needs Java 25 and Maven
+#   tools   Kafka's tools for brokers, replicas and leaders; needs Java 25 and Maven
 #   go      franz-go and Sarama; needs Go
 #   node    KafkaJS; needs npm
 #   groups  the consumer protocol with librdkafka, the Java client and franz-go under faults; needs Java, Maven and Go
 #   transactions  librdkafka, the Java client and franz-go, under faults, in backups and on a full disk; needs Java and Go
-#   comparison  the same transactions, retention and compaction on Kafka and on the brokers; needs Java 17 and Maven
-#   mirror  MirrorMaker 2 from Kafka to the brokers, back, and between two clusters; needs Java 17 and Maven
+#   comparison  the same transactions, retention and compaction on Kafka and on the brokers; needs Java 25 and Maven
+#   mirror  MirrorMaker 2 from Kafka to the brokers, back, and between two clusters; needs Java 25 and Maven
 #   streams a Kafka Streams application with exactly_once_v2 moves from Kafka, and survives faults; needs the same
 #   upgrade a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
-#   transaction_upgrade  the same with a transactional Java producer; needs Java 17 and Maven
+#   transaction_upgrade  the same with a transactional Java producer; needs Java 25 and Maven
 #
 # These parts run only if `--only` names them:
 #   scale   10 million keys in a compacted partition, and a group of 100 members; needs optimized programs
@@ -45,8 +45,7 @@ install_jars() { mvn --quiet --batch-mode --file "$suite/$1" dependency:copy-dep
 install_tool() {
     install_python_packages "$tools/python" confluent-kafka==2.16.2 kafka-python==3.0.13 python-snappy==0.7.3 || return
     case "$1" in
-        java | tools | comparison | transaction_upgrade) install_jars java ;;
-        mirror | streams) install_jars java && install_jars mirrormaker ;;
+        java | tools | comparison | transaction_upgrade | mirror | streams) install_jars java ;;
         groups) install_jars java && go build -C "$suite/go" -o "$tools/franz-member" ./member ;;
         transactions) install_jars java && go build -C "$suite/go" -o "$tools/franz-copier" ./copier ;;
         go) build_go_clients ;;
@@ -72,8 +71,8 @@ install_upstream_suites() {
 # Only the source distribution has the tests. It lacks the module that starts servers, which an external one does not need.
 install_kafka_python_suite() {
     mkdir -p "$1/kafka-python" &&
-        install_python_packages "$1/python" pytest==8.4.2 pytest-mock==3.15.1 pytest-timeout==2.4.0 \
-            python-snappy==0.7.3 lz4==4.4.4 zstandard==0.25.0 &&
+        install_python_packages "$1/python" pytest==9.2.0 pytest-mock==3.17.0 pytest-timeout==2.4.0 \
+            python-snappy==0.7.3 lz4==4.4.5 zstandard==0.26.0 &&
         "$1/python/bin/pip" download --quiet --disable-pip-version-check --no-binary kafka-python --dest "$1" "$2" &&
         tar --extract --strip-components=1 --directory "$1/kafka-python" --file "$1"/kafka_python-*.tar.gz &&
         touch "$1/kafka-python/test/__init__.py" &&
@@ -83,7 +82,7 @@ install_kafka_python_suite() {
 # Go must update the module's go.mod, so the tests are compiled in a copy.
 install_kafka_go_suite() {
     go mod download "$2" &&
-        cp -r --no-preserve=mode "$(go list -m -f '{{.Dir}}' "$2")" "$1/kafka-go" &&
+        cp -R --no-preserve=mode "$(go list -m -f '{{.Dir}}' "$2")" "$1/kafka-go" &&
         go test -C "$1/kafka-go" -mod=mod -vet=off -c -o "$1/kafka-go.test" .
 }
 

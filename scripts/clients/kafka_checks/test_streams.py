@@ -87,7 +87,7 @@ def save_evidence(site):
 
 def application(site):
     variables = {"SERVERS": site.bootstrap, "PROTOCOL": site.protocol, "TOKEN": site.tokens.get("admin", "")}
-    return JavaProcess("java", [str(SOURCES / "java/ExactCounts.java")], variables)
+    return JavaProcess([str(SOURCES / "java/ExactCounts.java")], variables)
 
 
 class Streams(unittest.TestCase):

@@ -1,7 +1,5 @@
 """Brokers with NATS listeners, and nats-server, behind one interface."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -48,9 +48,9 @@ install_tool() {
     [ -z "$against_original" ] || find_nats_server || return
     case "$1" in
         differential) find_nats_server ;;
-        capture) install_python_packages "$tools/capture" "$client" pika==1.4.4 confluent-kafka==2.16.2 ;;
+        capture) install_python_packages "$tools/capture" "$client" pika==1.5.2 confluent-kafka==2.16.2 ;;
         go) go build -C "$suite/go" -o "$tools/go/" ./client ./bench ;;
-        node) install_node_packages "$tools" @nats-io/{transport-node,jetstream}@3.4.0 ;;
+        node) install_node_packages "$tools" @nats-io/{transport-node,jetstream}@3.5.0 ;;
     esac
 }
 

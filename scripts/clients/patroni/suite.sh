@@ -30,7 +30,7 @@ fail_over() (
     trap stop_databases EXIT
     chmod 755 "$work"
     # The user postgres must be able to run this Python too.
-    PATH="/usr/bin:$PATH" install_python_packages "$work/venv" 'patroni[etcd3,psycopg3]==4.1.5' 'psycopg[binary]' ||
+    PATH="/usr/bin:$PATH" install_python_packages "$work/venv" 'patroni[etcd3,psycopg3]==4.1.6' 'psycopg[binary]' ||
         { skip "Patroni cannot be installed from PyPI" && exit; }
     TEST_LAUNCHER=$(find_launcher) \
         "$work/venv/bin/python" "$suite/patroni_failover.py" "$work" "$postgres" "$cluster_dir" "$COORDINATOR_PORTS"

@@ -3,8 +3,6 @@
 The sync of a file stores its content but not its name. The sync of a directory stores its names but not their content.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

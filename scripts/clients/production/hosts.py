@@ -6,9 +6,6 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 NAMES = ("node1", "node2", "node3")
 NEW_NAME = "node4"
@@ -38,7 +35,7 @@ def ssh(host: str, command: str) -> str:
     return run("ssh", f"root@{host}", command)
 
 
-def eventually(check: Callable[..., T], *arguments: object) -> T:
+def eventually[T](check: Callable[..., T], *arguments: object) -> T:
     """Retries a check until it raises no AssertionError."""
     deadline = time.monotonic() + 120
     while True:

@@ -10,7 +10,7 @@ from .protocols import CLIENTS, Client, admin_token
 
 
 class Load:
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> Load:
         self.rounds: Counter[Client] = Counter(dict.fromkeys(CLIENTS, 0))
         self.stopped = threading.Event()
         self.pool = ThreadPoolExecutor(len(CLIENTS))

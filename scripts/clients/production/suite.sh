@@ -28,9 +28,9 @@ install_host_image() {
 install_tool() {
     [ "$(id -u)" -eq 0 ] || { echo "the hosts need root" >&2 && return 1; }
     has_programs debootstrap ip rsync ssh systemd-nspawn && install_host_image || return
-    install_python_packages "$tools/python" boto3==1.44.5 botocore==1.44.5 confluent-kafka==2.16.2 \
-        durable-streams==0.1.0 etcd-sdk-python==0.0.7 grpcio==1.86.1 httpx==0.28.1 nats-py==2.17.0 pika==1.4.4 \
-        protobuf==7.37.1 py-consul==1.8.0 redis==8.2.1 || return
+    install_python_packages "$tools/python" boto3==1.45.15 botocore==1.45.15 confluent-kafka==2.16.2 \
+        durable-streams==0.1.0 etcd-sdk-python==0.0.7 grpcio==1.86.1 httpx==0.29.0 nats-py==2.17.0 pika==1.5.2 \
+        protobuf==7.37.1 py-consul==1.9.0 redis==8.2.1 || return
     case "$1" in
         page) jaeger=$("$root/scripts/jaeger" --program) ;;
         compose) find_conda_package docker-compose 5.5 ;;

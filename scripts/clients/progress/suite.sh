@@ -17,9 +17,9 @@ run_part() { with_programs python3 -m unittest "${test_flags[@]}" "clients.progr
 benchmark() {
     # shellcheck source=scripts/lib/suite_runner.sh
     source "$root/scripts/lib/suite_runner.sh"
-    install_python_packages "$tools/python" boto3==1.44.5 botocore==1.44.5 confluent-kafka==2.16.2 dnspython==2.9.2 \
-        durable-streams==0.1.0 etcd-sdk-python==0.0.7 grpcio==1.86.1 httpx==0.28.1 nats-py==2.17.0 pika==1.4.4 \
-        protobuf==7.37.1 py-consul==1.8.0 redis==8.2.1 || die "cannot install the client libraries"
+    install_python_packages "$tools/python" boto3==1.45.15 botocore==1.45.15 confluent-kafka==2.16.2 dnspython==2.9.2 \
+        durable-streams==0.1.0 etcd-sdk-python==0.0.7 grpcio==1.86.1 httpx==0.29.0 nats-py==2.17.0 pika==1.5.2 \
+        protobuf==7.37.1 py-consul==1.9.0 redis==8.2.1 || die "cannot install the client libraries"
     if [[ " $* " != *" --help "* && " $* " != *" -h "* ]]; then
         has_programs cc ip nsenter tc unshare || die "install a C compiler, iproute2 and util-linux"
         build_suite

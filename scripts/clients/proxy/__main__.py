@@ -1,7 +1,5 @@
 """Runs every scenario in every lane, and compares the results."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The clients of a lane. Their results describe what a program would observe."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import queue
@@ -46,7 +44,7 @@ def seen(response: http.client.HTTPResponse, field: str) -> Any:
 def ending(response: http.client.HTTPResponse) -> str:
     try:
         return f"{len(response.read())} bytes"
-    except (http.client.IncompleteRead, ConnectionError, ssl.SSLError):
+    except http.client.IncompleteRead, ConnectionError, ssl.SSLError:
         return "cut"
 
 

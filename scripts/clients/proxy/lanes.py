@@ -1,7 +1,5 @@
 """A lane is one way to reach the applications. Each has its own processes, so that it can restart them."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The PROXY protocol behind a real HAProxy in TCP mode. Each client connects from a loopback address of its own."""
 
-from __future__ import annotations
-
 import http.client
 import http.server
 import json

@@ -1,7 +1,5 @@
 """Restarts of the applications and of the proxy, with calls in flight."""
 
-from __future__ import annotations
-
 from .clients import Chat, channel, close_code, echoes, ending, request, websocket
 from .lanes import APPS, Lane, wait_until
 from .scenarios import Scenario

@@ -1,7 +1,5 @@
 """The calls that every lane makes, with their expected results."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import random

@@ -16,7 +16,7 @@ ci_steps() {
 install_tool() {
     PATH="$PATH:/usr/sbin"
     has_programs nginx haproxy node git openssl curl python3 &&
-        install_python_packages "$tools/python" uvicorn==0.58.0 websockets==17.4 grpcio==1.86.1 'pyjwt[crypto]==2.15.1'
+        install_python_packages "$tools/python" uvicorn==0.59.1 websockets==17.4 grpcio==1.86.1 'pyjwt[crypto]==2.16.0'
 }
 
 run_part() {

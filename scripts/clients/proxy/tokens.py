@@ -1,7 +1,5 @@
 """Tokens from PyJWT, with every algorithm that the gateway accepts."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import threading

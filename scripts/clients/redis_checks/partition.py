@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import Any, TypeVar
+from typing import Any
 
 import redis
 from qa.partitions import Cable, minority
@@ -24,9 +24,8 @@ BEFORE_SECONDS, CUT_SECONDS, AFTER_SECONDS = 3, 15, 20
 SENTINEL = f"sentinel monitor main {MINORITY} 6379 2\nsentinel down-after-milliseconds main 5000\n"
 SYNCED = "appendonly yes\nappendfsync always\n"
 
-Outcome = TypeVar("Outcome")
 # Gets the addresses of the Sentinels, and the command that runs a program on the side of the primary.
-Workload = Callable[[list[tuple[str, int]], list[str]], Outcome]
+type Workload[Outcome] = Callable[[list[tuple[str, int]], list[str]], Outcome]
 
 
 def cut_cable() -> None:
@@ -47,7 +46,7 @@ def count_lost(sentinels: list[tuple[str, int]], launcher: list[str]) -> tuple[i
     return len(acknowledged), list(client.mget(acknowledged)).count(None)
 
 
-def of_quartet(workload: Workload[Outcome]) -> Outcome:
+def of_quartet[Outcome](workload: Workload[Outcome]) -> Outcome:
     with minority(CABLE) as launcher, closing(Cluster(HOSTS)) as cluster:
         first = cluster.nodes[0]
         cluster.launchers[first.name] = launcher
@@ -59,7 +58,7 @@ def of_quartet(workload: Workload[Outcome]) -> Outcome:
         return workload(cluster.addresses, launcher)
 
 
-def of_redis(workload: Workload[Outcome], settings: str) -> Outcome:
+def of_redis[Outcome](workload: Workload[Outcome], settings: str) -> Outcome:
     with minority(CABLE) as launcher, closing(Processes()) as servers:
         sentinels = [(host, 26379 + number) for number, host in enumerate(HOSTS)]
         for number, host in enumerate(HOSTS):
@@ -75,7 +74,7 @@ def of_redis(workload: Workload[Outcome], settings: str) -> Outcome:
         return workload(sentinels, launcher)
 
 
-def compare(workload: Workload[Outcome]) -> Iterator[tuple[str, Outcome]]:
+def compare[Outcome](workload: Workload[Outcome]) -> Iterator[tuple[str, Outcome]]:
     """Runs a workload that cuts the cable on each system."""
     yield "Quartet", of_quartet(workload)
     yield "Redis with Sentinel", of_redis(workload, "")

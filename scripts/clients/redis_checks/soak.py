@@ -89,7 +89,9 @@ class Load:
 
     def await_progress(self) -> None:
         before = self.progress()
-        wait_until("the clients advance", lambda: all(map(operator.gt, self.progress(), before)), WAIT_SECONDS)
+        wait_until(
+            "the clients advance", lambda: all(map(operator.gt, self.progress(), before, strict=True)), WAIT_SECONDS
+        )
 
     def suspend_and_check(self) -> str:
         self.await_progress()

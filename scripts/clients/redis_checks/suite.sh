@@ -15,7 +15,7 @@
 #   soak          the clients of `scripts/chaos soak` through two failovers, and their checks on known-bad histories
 #   node          ioredis, node-redis, connect-redis, redlock and two rate limiters; needs npm
 #   go            go-redis; needs Go
-#   java          Lettuce and Redisson through Sentinel; needs Java 17 and Maven
+#   java          Lettuce and Redisson through Sentinel; needs Java 25 and Maven
 #   exporter      redis_exporter during eviction; needs Go
 #   upgrade       a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
 #   collection_upgrade  the same from 0.3.0 or later, while a large sorted set, list and stream change
@@ -42,7 +42,7 @@ install_tool() {
     install_python_packages "$tools/python" redis==8.2.1 || return
     case "$1" in
         differential | operations) find_redis_server ;;
-        frameworks) install_python_packages "$tools/frameworks" redis==8.2.1 django==5.2.20 django-redis==7.0.0 \
+        frameworks) install_python_packages "$tools/frameworks" redis==8.2.1 django==6.1.4 django-redis==7.0.0 \
             flask==3.1.3 flask-caching==2.5.1 flask-session==0.8.0 limits==5.8.0 ;;
         queues) install_python_packages "$tools/queues" redis==8.2.1 channels-redis==4.3.0 dramatiq==2.2.1 ;;
         pubsub)
@@ -51,15 +51,15 @@ install_tool() {
                     socket.io@4.8.4 socket.io-client@4.8.4
             ;;
         rq) install_python_packages "$tools/rq" redis==8.2.1 rq==3.1.0 ;;
-        bullmq) install_node_packages "$tools/bullmq" bullmq@6.9.0 ioredis@6.2.0 ;;
+        bullmq) install_node_packages "$tools/bullmq" bullmq@6.9.14 ioredis@6.2.0 ;;
         job_queues) has_sidekiq && install_tool bullmq ;;
         socketio_streams) install_node_packages "$tools/socketio_streams" @socket.io/redis-streams-adapter@0.3.1 \
             ioredis@6.2.0 socket.io@4.8.4 socket.io-client@4.8.4 ;;
         go) go build -C "$suite/go" -o "$tools/go-redis" . ;;
         exporter) GOBIN="$tools" go install github.com/oliver006/redis_exporter@v1.74.0 ;;
         java) mvn --quiet --batch-mode --file "$suite/java" dependency:copy-dependencies -DoutputDirectory="$tools/java" ;;
-        node) install_node_packages "$tools" connect-redis@9.0.0 express@5.3.0 express-rate-limit@8.7.6 \
-            express-session@1.19.0 ioredis@6.2.0 rate-limit-redis@6.0.1 rate-limiter-flexible@11.7.1 redis@6.4.0 \
+        node) install_node_packages "$tools" connect-redis@11.0.0 express@5.3.0 express-rate-limit@8.7.6 \
+            express-session@1.19.0 ioredis@6.2.0 rate-limit-redis@6.0.2 rate-limiter-flexible@11.10.0 redis@6.4.0 \
             redlock@4.2.0 ;;
     esac
 }

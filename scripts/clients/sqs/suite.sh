@@ -4,7 +4,7 @@
 # Parts:
 #   boto3       the AWS SDK for Python
 #   celery      a Celery worker; the short form leaves it out
-#   javascript  the JavaScript SDK v3 and sqs-consumer; needs Node.js 20 or later and npm
+#   javascript  the JavaScript SDK v3 and sqs-consumer; needs Node.js 26 or later and npm
 
 services=(broker)
 all_parts=(boto3 celery javascript)
@@ -18,13 +18,13 @@ ci_steps() {
 }
 
 install_tool() {
-    local boto3=(boto3==1.44.5 botocore==1.44.5)
+    local boto3=(boto3==1.45.15 botocore==1.45.15)
     case "$1" in
         boto3) install_python_packages "$tools/boto3" "${boto3[@]}" ;;
         celery) install_python_packages "$tools/celery" "${boto3[@]}" 'celery[sqs]==5.7.0' kombu==5.7.0 ;;
         javascript)
             npm_config_engine_strict=true \
-                install_node_packages "$tools/node" @aws-sdk/client-sqs@3.1193.0 sqs-consumer@14.2.8
+                install_node_packages "$tools/node" @aws-sdk/client-sqs@3.1197.0 sqs-consumer@15.0.5
             ;;
     esac
 }

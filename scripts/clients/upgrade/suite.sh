@@ -12,9 +12,9 @@ services=(broker coordinator gateway replica)
 all_parts=(history protocols shards)
 
 install_tool() {
-    install_python_packages "$tools/python" boto3==1.44.5 botocore==1.44.5 confluent-kafka==2.16.2 dnspython==2.9.2 \
-        durable-streams==0.1.0 etcd-sdk-python==0.0.7 etcd3gw==2.7.0 grpcio==1.86.1 httpx==0.28.1 httpx-sse==0.4.3 \
-        nats-py==2.17.0 pika==1.4.4 protobuf==7.37.1 py-consul==1.8.0 redis==8.2.1
+    install_python_packages "$tools/python" boto3==1.45.15 botocore==1.45.15 confluent-kafka==2.16.2 dnspython==2.9.2 \
+        durable-streams==0.1.0 etcd-sdk-python==0.0.7 etcd3gw==2.8.0 grpcio==1.86.1 httpx==0.29.0 httpx-sse==0.4.3 \
+        nats-py==2.17.0 pika==1.5.2 protobuf==7.37.1 py-consul==1.9.0 redis==8.2.1
 }
 
 run_part() {

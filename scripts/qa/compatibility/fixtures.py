@@ -1,7 +1,5 @@
 """Opens a fixture: data that a release wrote, with the responses that the release gave for it."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

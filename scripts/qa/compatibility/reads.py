@@ -109,7 +109,7 @@ def until_served(call: Callable[[], Any]) -> Any:
     while True:
         try:
             return call()
-        except (amqp.AmqpError, kafka.KafkaError, redis.RedisError, ConnectionError):
+        except amqp.AmqpError, kafka.KafkaError, redis.RedisError, ConnectionError:
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.05)

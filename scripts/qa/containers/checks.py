@@ -25,7 +25,7 @@ def eventually(check: Callable[[], object]) -> None:
         try:
             check()
             return
-        except (MismatchError, OSError, amqp.AmqpError, kafka.KafkaError, nats.NatsError, redis.RedisError):
+        except MismatchError, OSError, amqp.AmqpError, kafka.KafkaError, nats.NatsError, redis.RedisError:
             if time.monotonic() > deadline:
                 raise
         time.sleep(RETRY_INTERVAL_SECONDS)

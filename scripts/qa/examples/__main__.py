@@ -1,7 +1,5 @@
 """Runs the `console` examples of the README and the manual and compares their output."""
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import json

@@ -1,7 +1,5 @@
 """Compares the output of a command with the output that a page shows."""
 
-from __future__ import annotations
-
 import re
 
 ELLIPSIS = "..."

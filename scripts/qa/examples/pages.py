@@ -1,7 +1,5 @@
 """Parses the runnable examples of a Markdown page. CONTRIBUTING.md describes the format."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from pathlib import Path

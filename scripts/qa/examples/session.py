@@ -5,8 +5,6 @@ Cargo needs the network, so the session enters the namespaces by itself after th
 A page must start no server before that.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex
@@ -65,7 +63,7 @@ def environment_for(home: Path, literal: bool) -> dict[str, str]:
 
 
 def write_script(path: Path, examples: list[Example], results: list[Path], literal: bool) -> None:
-    steps = list(map(script_for, examples, results))
+    steps = list(map(script_for, examples, results, strict=True))
     if literal:
         builds = [number for number, example in enumerate(examples) if example.command.startswith("cargo ")]
         online = max(builds, default=-1) + 1

@@ -1,7 +1,5 @@
 """Measures each dimension at its usual size and at ten times that, and fails where a cost more than doubles."""
 
-from __future__ import annotations
-
 import argparse
 import resource
 import sys

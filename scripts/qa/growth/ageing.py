@@ -1,7 +1,5 @@
 """The replica's costs after many changes, which must follow the live data and not its history."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator

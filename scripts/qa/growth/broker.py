@@ -1,7 +1,5 @@
 """The broker's dimensions: stored bytes, messages, keys and names."""
 
-from __future__ import annotations
-
 import os
 import time
 

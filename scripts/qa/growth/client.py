@@ -1,7 +1,5 @@
 """An HTTP client with persistent connections, and the loops that generate load with it."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import queue

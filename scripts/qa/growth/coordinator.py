@@ -1,7 +1,5 @@
 """The coordinator's dimensions: keys, leases, watches and service instances."""
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -1,7 +1,5 @@
 """Copies of a partition between brokers, while a client writes to it."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

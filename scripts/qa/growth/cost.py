@@ -1,7 +1,5 @@
 """Costs per operation, and the rule that decides whether one has grown too much."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

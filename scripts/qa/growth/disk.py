@@ -1,7 +1,5 @@
 """What idle nodes do with their disks: the space that they reclaim, and the snapshots that they write."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

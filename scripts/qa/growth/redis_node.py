@@ -1,7 +1,5 @@
 """A replica node with a connection to its Redis listener."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 from collections.abc import Iterable

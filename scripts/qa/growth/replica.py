@@ -1,7 +1,5 @@
 """The replica's dimensions: keys that expire together, large values and change feeds."""
 
-from __future__ import annotations
-
 import os
 import time
 

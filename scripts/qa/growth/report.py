@@ -1,7 +1,5 @@
 """Compares the two outcomes of a dimension, and formats the comparison as rows of a Markdown table."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from qa.growth.cost import MAX_GROWTH, Resource, growth

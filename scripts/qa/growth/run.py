@@ -1,7 +1,5 @@
 """One measurement of a dimension at one size: its nodes, and the costs that it records."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """A service process, and the resources that Linux has accounted to it."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Streaming requests that stay open until the run ends."""
 
-from __future__ import annotations
-
 import socket
 
 from qa.growth.run import Fault, Run

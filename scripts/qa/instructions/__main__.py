@@ -1,7 +1,5 @@
 """Counts the user-space instructions per request of the hot paths, and fails if a path exceeds its budget."""
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import platform

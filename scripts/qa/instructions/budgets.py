@@ -1,7 +1,5 @@
 """The budget file, and the comparison of a count with its budget."""
 
-from __future__ import annotations
-
 import math
 import tomllib
 from dataclasses import dataclass

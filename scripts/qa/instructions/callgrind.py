@@ -1,7 +1,5 @@
 """Runs a program under Callgrind and parses the counts that it writes."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections import Counter

@@ -4,8 +4,6 @@ The instructions per request depend on how many requests share a poll, a log wri
 suspended while a wave is written to its sockets: it always finds the whole wave, however busy the machine is.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import selectors

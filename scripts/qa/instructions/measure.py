@@ -1,7 +1,5 @@
 """Starts a service under Callgrind and counts while it serves a fixed sequence of requests."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import ExitStack
@@ -64,6 +62,6 @@ def free_port_pair() -> int:
             port: int = first.getsockname()[1]
             try:
                 socket.create_server(("127.0.0.1", port + 1)).close()
-            except (OSError, OverflowError):
+            except OSError, OverflowError:
                 continue
             return port

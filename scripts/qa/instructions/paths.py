@@ -1,7 +1,5 @@
 """The hot paths: the service, the request and the expected response of each."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable

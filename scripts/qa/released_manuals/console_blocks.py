@@ -53,7 +53,7 @@ def mismatch(example: Example, status: int, output: str, varying: list[str]) -> 
     if example.hidden:
         return []
     if len(actual) == len(example.expected):
-        actual = list(map(without_new_fields, example.expected, actual))
+        actual = list(map(without_new_fields, example.expected, actual, strict=True))
     else:
         actual = without_new_fields("\n".join(example.expected), "\n".join(actual)).splitlines()
     if matches(example.expected, actual, varying + MESSAGE_FIELDS):
@@ -80,5 +80,5 @@ def known_part(expected: Any, actual: Any) -> Any:
     if isinstance(expected, dict) and isinstance(actual, dict):
         return {name: known_part(expected[name], actual[name]) for name in expected if name in actual}
     if isinstance(expected, list) and isinstance(actual, list) and len(expected) == len(actual):
-        return list(map(known_part, expected, actual))
+        return list(map(known_part, expected, actual, strict=True))
     return actual

@@ -1,7 +1,5 @@
 """Starts and stops the nodes of one configuration, so that each node writes its profile."""
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

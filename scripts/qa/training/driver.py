@@ -7,8 +7,6 @@ asyncio, and works with the blocking codecs of `qa.compatibility.protocols`.
 A session must never wait for something that another session has yet to send, because a read blocks all sessions.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 import types
@@ -16,14 +14,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import ExitStack
 from dataclasses import dataclass
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from qa.launcher import Process
 from qa.servers import TIMEOUT_SECONDS
 
 from .cluster import Cluster, TrainingError
-
-T = TypeVar("T")
 
 RETRY_INTERVAL_SECONDS = 0.05
 
@@ -58,7 +54,7 @@ Session = Callable[[Client], Coroutine[None, None, None]]
 
 
 @types.coroutine
-def next_turn() -> Generator[None, None, None]:
+def next_turn() -> Generator[None]:
     """Lets every other session run until its next request."""
     yield
 
@@ -91,7 +87,7 @@ def run_sessions(cluster: Cluster, session: Session, name: str, clients: int = 1
         interleave(coroutines)
 
 
-async def retry(operation: Callable[[], Awaitable[T]]) -> T:
+async def retry[T](operation: Callable[[], Awaitable[T]]) -> T:
     """Retries an operation that fails until a new or restarted group has elected its leader."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:

@@ -1,7 +1,5 @@
 """A gRPC client for sessions, and the protobuf encoding of its requests."""
 
-from __future__ import annotations
-
 import struct
 
 from qa.launcher import Process

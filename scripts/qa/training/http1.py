@@ -1,7 +1,5 @@
 """An HTTP/1.1 client for sessions. It costs a fraction of `http.client`, which could not keep a server busy."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A minimal HTTP/2 client (RFC 9113) for sessions. It accepts only the status 200, and decodes no other header."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field

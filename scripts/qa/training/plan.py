@@ -1,7 +1,5 @@
 """The training plan of a service, and its execution in each configuration."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

@@ -10,8 +10,6 @@
 | any other | A JSON object with the size of the request body |
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

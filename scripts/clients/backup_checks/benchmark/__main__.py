@@ -1,7 +1,5 @@
 """Measures continuous backups, and prints one Markdown table for each measurement."""
 
-from __future__ import annotations
-
 import argparse
 
 from clients.backup_checks.benchmark import sizes, writes

@@ -1,7 +1,5 @@
 """A temporary cluster with its archive."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager

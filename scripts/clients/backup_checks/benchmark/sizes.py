@@ -1,7 +1,5 @@
 """A large service: the peak memory of its archiver and of a restore, and the time of that restore."""
 
-from __future__ import annotations
-
 import base64
 import os
 import random

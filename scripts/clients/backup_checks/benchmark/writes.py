@@ -1,7 +1,5 @@
 """Three nodes under saturating writes: the cost of archiving, and the writes that are lost with all nodes."""
 
-from __future__ import annotations
-
 import base64
 import random
 import statistics

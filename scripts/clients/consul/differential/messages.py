@@ -1,7 +1,5 @@
 """Requests and responses, independent of the server that they are exchanged with."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any

@@ -1,10 +1,10 @@
 module quartet/nats
 
-go 1.26.8
+go 1.27.0
 
 require (
 	github.com/nats-io/nats.go v1.56.0
-	golang.org/x/sys v0.48.0
+	golang.org/x/sys v0.51.0
 )
 
 require (

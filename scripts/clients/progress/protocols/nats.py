@@ -5,14 +5,13 @@ import threading
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import nats
 
 from ..cluster import Cluster, Node
 from .client import FAN_OUT_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, Deliver, spread
 
-T = TypeVar("T")
 TOPIC = "/v1/topics/nats"
 
 
@@ -24,7 +23,7 @@ def event_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-def run(call: Coroutine[Any, Any, T]) -> T:
+def run[T](call: Coroutine[Any, Any, T]) -> T:
     return asyncio.run_coroutine_threadsafe(call, event_loop()).result()
 
 

@@ -1,7 +1,5 @@
 """A blocking client of AMQP 0-9-1 with one channel, which confirms its publishes."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

@@ -5,9 +5,6 @@ import io
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # Maps each byte to one character, so that JSON can hold binary keys, values and headers.
 ENCODING = "latin-1"
@@ -151,7 +148,7 @@ class Reader:
     def blob(self) -> bytes:
         return self.stream.read(max(self.int32(), 0))
 
-    def array(self, read_item: Callable[[], T]) -> list[T]:
+    def array[T](self, read_item: Callable[[], T]) -> list[T]:
         return [read_item() for _ in range(self.int32())]
 
     def varint(self) -> int:

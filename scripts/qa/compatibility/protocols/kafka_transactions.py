@@ -24,7 +24,7 @@ class TransactionalProducer:
     sequences: dict[tuple[str, int], int] = field(default_factory=dict)
 
     @staticmethod
-    def start(port: int, transactional_id: str) -> "TransactionalProducer":
+    def start(port: int, transactional_id: str) -> TransactionalProducer:
         coordinator = kafka.coordinator_port(port, transactional_id, kafka.CoordinatorType.TRANSACTION)
         request = string(transactional_id) + int32(TRANSACTION_TIMEOUT_MS)
         response = kafka.call(coordinator, Api.INIT_PRODUCER_ID, request)

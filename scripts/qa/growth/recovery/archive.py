@@ -1,7 +1,5 @@
 """Runs `quartet-backup` on an archive in the directory of a run."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator, Sequence

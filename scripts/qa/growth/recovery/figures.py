@@ -1,7 +1,5 @@
 """Prints each figure of a drill as soon as it is known."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

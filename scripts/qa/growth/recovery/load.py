@@ -1,7 +1,5 @@
 """Clients that write while a cluster changes."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

@@ -1,7 +1,5 @@
 """Grows a replica group from one node to three, while clients write to it."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import time

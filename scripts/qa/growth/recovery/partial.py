@@ -1,7 +1,5 @@
 """Restores one small queue from the archive of a large broker."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

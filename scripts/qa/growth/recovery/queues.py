@@ -1,7 +1,5 @@
 """Lists, repairs and restores one cluster of five brokers with many small queues."""
 
-from __future__ import annotations
-
 import copy
 import statistics
 import time

@@ -1,7 +1,5 @@
 """A persistent Kafka connection. Produce and Fetch use flexible versions, as current clients do."""
 
-from __future__ import annotations
-
 from qa.compatibility.protocols import kafka
 from qa.compatibility.protocols.kafka import Api, CoordinatorType, Isolation, Partition
 from qa.compatibility.protocols.kafka_encoding import (

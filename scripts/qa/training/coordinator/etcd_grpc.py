@@ -49,7 +49,7 @@ async def keys(client: Client) -> None:
     for number in client.rounds:
         names = [f"{client.name}/{call}/{payloads.key(random, 50)}".encode() for call in range(CONCURRENT_CALLS)]
         values = [payloads.document(random) for _ in names]
-        await grpc.call(PUT, *map(put_request, names, values))
+        await grpc.call(PUT, *map(put_request, names, values, strict=True))
         responses = await grpc.call(RANGE, *map(key_request, names))
         for response, value in zip(responses, values, strict=True):
             expect_value(RANGE, response, value)
