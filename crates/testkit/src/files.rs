@@ -10,9 +10,10 @@ use std::process::Command;
 /// If the program has not been built.
 #[must_use]
 pub fn binary(name: &str) -> PathBuf {
-    // The test is in `target/debug/deps`, and the programs are in `target/debug`.
+    // The programs are in the profile's directory, such as `target/debug`, and the test is below it.
     let test = std::env::current_exe().expect("the test has a path");
-    let path = test.ancestors().nth(2).expect("the test is in a target directory").join(name);
+    let profile = test.ancestors().find(|directory| directory.join("examples").is_dir());
+    let path = profile.expect("the test is in a target directory").join(name);
     assert!(path.exists(), "{} is missing; scripts/test builds it", path.display());
     path
 }

@@ -6,8 +6,9 @@
 # each command checks its own status.
 
 jobs="$root/scripts/clients/openapi/jobs"
+# The generators do not accept a later httpx or TypeScript.
 declare -A client_tools=(
-    [python]="openapi-python-client==0.29.1 httpx==0.29.0 attrs==26.2.0"
+    [python]="openapi-python-client==0.29.1 httpx==0.28.1 attrs==26.2.0"
     [typescript]="openapi-typescript@7.13.0 openapi-fetch@0.17.0 typescript@5.9.3 @types/node@26.6.13"
     [go]="github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen@v2.9.0 github.com/oapi-codegen/runtime@v1.10.1"
 )

@@ -1,6 +1,5 @@
 //! Runs the test service as a child process (`examples/trial.rs`).
 
-use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -20,11 +19,7 @@ pub(crate) struct Trial {
 
 /// The command for `trial` on free ports, with an empty environment.
 pub(crate) fn command() -> Command {
-    let tests = std::env::current_exe().unwrap();
-    let target: PathBuf = tests.ancestors().nth(2).unwrap().into();
-    let binary = target.join("examples/trial");
-    assert!(binary.exists(), "{} is built by `cargo test -p chassis`", binary.display());
-    let mut command = Command::new(binary);
+    let mut command = Command::new(testkit::binary("examples/trial"));
     command
         .env_clear()
         .args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
