@@ -60,7 +60,12 @@ async fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
 
 /// Writes `rounds` messages to each of `topics` much faster than the follower's link carries them.
 async fn check_burst(world: &World, megabits: u64, topics: usize, rounds: usize, bytes: usize) {
-    let cluster = start(world).await;
+    let cluster = Cluster::start_with(world, |config| {
+        config.broker.max_message_bytes = 4 << 20;
+        // A rebalance would move a leader, and the new one would send the pending entries again.
+        config.cluster.settle_seconds = 3_600;
+    })
+    .await;
     create_topics(&cluster, &vec![0; topics]).await;
     limit_bandwidth(world, &cluster, megabits);
     let follower = cluster.nodes[SLOW].machine();
