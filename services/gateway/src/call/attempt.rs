@@ -237,8 +237,7 @@ fn conclude(
     let span = span.responded();
     timer.answered(status.as_u16());
     let endpoint = Arc::clone(&pick.endpoint);
-    let reusable = !has_two_lengths(&response);
-    let mut exchange = Exchange { connection, reusable, endpoint, in_flight, span };
+    let mut exchange = Exchange { connection, endpoint, in_flight, span };
     let responded = Responded { pick, number, start };
     if !exchange.span.is_recorded() || status.as_u16() < 400 {
         return Either::Left(ready(finish_attempt(call, responded, response, None, exchange)));
@@ -531,13 +530,6 @@ fn set_framing(headers: &mut HeaderMap, request: &Request<OutboundBody>, is_http
         }
         _ => (),
     }
-}
-
-/// Returns true if a response has both `Content-Length` and `Transfer-Encoding`. hyper follows the
-/// chunked encoding, but the connection must not be reused (request smuggling).
-fn has_two_lengths<B>(response: &Response<B>) -> bool {
-    let headers = response.headers();
-    headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH)
 }
 
 /// An attempt that has received response headers.

@@ -20,7 +20,7 @@ use telemetry::trace::{ActiveSpan, PROBLEM_CODE};
 use tokio_util::sync::CancellationToken;
 
 use crate::call::Call;
-use crate::message::body::{BoxBody, BoxError, IdleTimeout, ResetWithoutError, Stalled, boxed};
+use crate::message::body::{BoxBody, BoxError, IdleTimeout, Stalled, boxed, error_to_forward};
 use crate::message::headers::strip_hop_by_hop;
 use crate::message::request_body::RequestBody;
 use crate::spans;
@@ -47,8 +47,6 @@ pub(crate) struct ResponseBody {
 /// The resources that an attempt holds until its response ends.
 pub(crate) struct Exchange {
     pub connection: Connection,
-    /// The connection may carry another request.
-    pub reusable: bool,
     pub endpoint: Arc<Endpoint>,
     #[expect(dead_code, reason = "decrements the in-flight count when dropped")]
     pub in_flight: InFlight,
@@ -112,9 +110,7 @@ impl ResponseBody {
 
     fn finish(&mut self) {
         let Some(exchange) = self.exchange.take() else { return };
-        if exchange.reusable {
-            exchange.connection.release(SystemClock.now());
-        }
+        exchange.connection.release(SystemClock.now());
         exchange.span.end();
     }
 
@@ -147,12 +143,9 @@ impl Body for ResponseBody {
             None => exchange.connection.poll_frame(body, cx),
         };
         let frame = match ready!(idle_timeout.poll(frame, cx)) {
-            Ok(None)
-                if exchange.connection.is_http2() && ResetWithoutError::has_truncated(body) =>
-            {
-                Some(Err(ResetWithoutError.into()))
-            }
-            Ok(frame) => frame.map(|frame| frame.map_err(Into::into)),
+            Ok(Some(Ok(frame))) => Some(Ok(frame)),
+            Ok(Some(Err(error))) => error_to_forward(body, error.into()).map(Err),
+            Ok(None) => None,
             Err(stalled) if upload.as_ref().is_some_and(|upload| has_advanced(upload, stalled)) => {
                 idle_timeout.restart();
                 cx.waker().wake_by_ref();

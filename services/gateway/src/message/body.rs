@@ -19,16 +19,24 @@ pub(crate) type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 #[error("the body was idle for {0:?}")]
 pub(crate) struct Stalled(pub Duration);
 
-/// An HTTP/2 stream was reset with `NO_ERROR` before its end, which hyper reports as a clean end.
+/// An HTTP/2 stream was reset with `NO_ERROR` before its end.
 #[derive(Debug, thiserror::Error)]
 #[error("the stream was reset before its end")]
 pub(crate) struct ResetWithoutError;
 
-impl ResetWithoutError {
-    /// Returns true if an HTTP/2 body that has yielded its last frame is incomplete.
-    pub(crate) fn has_truncated(body: &impl Body) -> bool {
-        !body.is_end_stream() && body.size_hint().exact() != Some(0)
+/// Returns the error with which to end the forwarded copy of `body`, or `None` if it is complete.
+///
+/// hyper copies the code of an HTTP/2 error into its own reset, and a receiver may take `NO_ERROR`
+/// for a clean end.
+pub(crate) fn error_to_forward(body: &impl Body, error: BoxError) -> Option<BoxError> {
+    let cause: &(dyn Error + 'static) = &*error;
+    let mut causes = std::iter::successors(Some(cause), |&cause| cause.source());
+    let reason = causes.find_map(|cause| cause.downcast_ref::<h2::Error>()?.reason());
+    if reason != Some(h2::Reason::NO_ERROR) {
+        return Some(error);
     }
+    let is_complete = body.size_hint().exact() == Some(0);
+    (!is_complete).then(|| ResetWithoutError.into())
 }
 
 /// A body that can be converted to a [`BoxBody`].

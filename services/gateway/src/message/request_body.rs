@@ -11,13 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
-use http::Version;
 use http::request::Parts;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use resilience::retry::{BodyState, ReplayBody, ReplayError, ReplayHandle};
 
-use crate::message::body::{BoxBody, ResetWithoutError, SendBody, boxed};
+use crate::message::body::{BoxBody, SendBody, boxed, error_to_forward};
 use crate::message::headers::{is_identity, remove_all};
 use crate::message::upload::{Upload, UploadTracker};
 
@@ -41,7 +40,7 @@ impl RequestBody {
 
     /// Wraps a body that is already in memory.
     pub(crate) fn new(body: impl SendBody) -> Self {
-        Self::with(body, None, false)
+        Self::with(body, None)
     }
 
     /// Wraps the body of a client's request, which it may still be sending.
@@ -49,16 +48,16 @@ impl RequestBody {
         if body.is_end_stream() || chassis::is_body_received(&head.extensions) {
             Self::new(body)
         } else {
-            Self::with(body, Some(UploadTracker::new()), head.version == Version::HTTP_2)
+            Self::with(body, Some(UploadTracker::new()))
         }
     }
 
-    fn with(body: impl SendBody, upload: Option<UploadTracker>, is_http2: bool) -> Self {
+    fn with(body: impl SendBody, upload: Option<UploadTracker>) -> Self {
         if body.is_end_stream() {
             return Self::EMPTY;
         }
         let state = Arc::new(InboundState { error: OnceLock::new(), upload });
-        let body = Inbound { body: boxed(body), state: Arc::clone(&state), is_http2 };
+        let body = Inbound { body: boxed(body), state: Arc::clone(&state) };
         Self(Some(Replayable { body: ReplayHandle::new(body), state }))
     }
 
@@ -173,7 +172,6 @@ impl Body for OutboundBody {
 struct Inbound {
     body: BoxBody,
     state: Arc<InboundState>,
-    is_http2: bool,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -195,19 +193,16 @@ impl Body for Inbound {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, InboundError>>> {
-        let mut polled = Pin::new(&mut self.body).poll_frame(cx);
-        match &mut polled {
-            Poll::Ready(None) if self.is_http2 && ResetWithoutError::has_truncated(&self.body) => {
-                polled = Poll::Ready(Some(Err(ResetWithoutError.into())));
-            }
-            // Some servers merge the trailers into the headers.
-            Poll::Ready(Some(Ok(frame))) => {
+        let polled = Pin::new(&mut self.body).poll_frame(cx).map(|next| match next? {
+            Ok(mut frame) => {
+                // Some servers merge the trailers into the headers.
                 if let Some(trailers) = frame.trailers_mut() {
                     remove_all(trailers, is_identity);
                 }
+                Some(Ok(frame))
             }
-            _ => (),
-        }
+            Err(error) => error_to_forward(&self.body, error).map(Err),
+        });
         if let Some(upload) = &self.state.upload {
             match &polled {
                 Poll::Pending => upload.pending(),

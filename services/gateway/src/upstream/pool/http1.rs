@@ -5,6 +5,7 @@
 //! connection itself. An idle connection is not polled at all, except by the pool's sweep.
 
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
@@ -16,11 +17,13 @@ use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use mutex::Mutex;
 use pin_project_lite::pin_project;
 use tokio::task::coop::unconstrained;
 
 use crate::message::request_body::OutboundBody;
 use crate::upstream::pool::dial::Socket;
+use crate::upstream::pool::framing::{HeadScanner, ScannedSocket};
 
 /// Maximum number of response headers on a connection with the raised limit.
 const MAX_HEADERS: usize = 1000;
@@ -33,6 +36,8 @@ pub(crate) struct Http1Connection {
     /// The connection accepts up to [`MAX_HEADERS`] response headers.
     pub many_headers: bool,
     sender: SendRequest<OutboundBody>,
+    /// Scans the response to the latest request.
+    scanner: Arc<Mutex<HeadScanner>>,
     /// `None` once the connection has closed.
     connection: Option<ConnectionFuture>,
 }
@@ -54,8 +59,11 @@ impl Http1Connection {
         } else {
             http.max_buf_size(BUFFER_BYTES);
         }
-        let (sender, connection) = http.handshake(socket).await?;
-        Ok(Self { many_headers, sender, connection: Some(Box::pin(connection.with_upgrades())) })
+        let scanner = Arc::default();
+        let socket = ScannedSocket { socket: socket.into_inner(), scanner: Arc::clone(&scanner) };
+        let (sender, connection) = http.handshake(TokioIo::new(socket)).await?;
+        let connection: ConnectionFuture = Box::pin(connection.with_upgrades());
+        Ok(Self { many_headers, sender, scanner, connection: Some(connection) })
     }
 
     /// Sends a request and waits for the response headers. A request that was never written is
@@ -65,6 +73,7 @@ impl Http1Connection {
         &mut self,
         request: Request<OutboundBody>,
     ) -> impl Future<Output = SendResult> {
+        *self.scanner.lock() = HeadScanner::default();
         ResponseFuture {
             burst: Some(join_burst()),
             connection: &mut self.connection,
@@ -93,6 +102,11 @@ impl Http1Connection {
             upgrade.as_mut().poll(cx)
         })
         .await
+    }
+
+    /// Returns true if the latest response had both `Content-Length` and `Transfer-Encoding`.
+    pub(crate) fn had_two_framings(&self) -> bool {
+        self.scanner.lock().has_two_framings()
     }
 
     /// Like [`Self::is_ready`], for a connection that was just polled.

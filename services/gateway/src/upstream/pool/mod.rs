@@ -5,6 +5,7 @@
 //! multiplexed. The numbers of active and of pending requests are both limited.
 
 pub(crate) mod dial;
+mod framing;
 mod http1;
 pub(crate) mod http2;
 pub(crate) mod trust;
@@ -458,7 +459,7 @@ impl Connection {
         // An HTTP/2 connection never leaves the pool.
         let Transport::Http1(mut open) = transport else { return };
         let is_usable = open.connection.many_headers || !pool.inner.many_headers.load(Relaxed);
-        if is_usable && open.connection.was_ready() {
+        if is_usable && !open.connection.had_two_framings() && open.connection.was_ready() {
             pool.put_idle(IdleConnection { open, expires_at, since: now });
         }
     }
