@@ -105,7 +105,7 @@ mod tests {
     fn check(name: &'static str, value: &str, left_ms: Option<u128>) {
         let now = Clock::manual(0).now();
         let mut headers = HeaderMap::new();
-        headers.insert(name, value.parse().unwrap());
+        headers.insert(name, value.as_bytes().try_into().unwrap());
         let deadline = Deadline::from_headers(&headers, now).ok().flatten();
         assert_eq!(deadline.map(|deadline| (deadline.0 - now).as_millis()), left_ms, "{value}");
     }

@@ -28,7 +28,7 @@ given_anything! {
 }
 
 fn deadline(text: &str) {
-    let Ok(value) = HeaderValue::from_str(text) else { return };
+    let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) else { return };
     let now = Clock::manual(0).now();
     for name in
         [api::headers::DEADLINE_MS, api::headers::REQUEST_TIMEOUT, api::headers::GRPC_TIMEOUT]

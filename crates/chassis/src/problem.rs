@@ -88,7 +88,7 @@ impl Problem {
     /// Adds a response header. An invalid header value is ignored.
     #[must_use]
     pub fn with_header(mut self, name: HeaderName, value: impl fmt::Display) -> Self {
-        if let Ok(value) = HeaderValue::try_from(value.to_string()) {
+        if let Ok(value) = HeaderValue::try_from(value.to_string().into_bytes()) {
             self.0.headers.insert(name, value);
         }
         self

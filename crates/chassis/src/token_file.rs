@@ -22,7 +22,7 @@ pub(crate) fn read_bearer(key: &str, file: &str) -> Result<HeaderValue, StartErr
     let text = read_text(file)
         .map_err(|error| StartError::with_source(format!("{key}: cannot read `{file}`"), error))?;
     let token = text.trim();
-    match HeaderValue::try_from(format!("Bearer {token}")) {
+    match HeaderValue::try_from(format!("Bearer {token}").into_bytes()) {
         Ok(mut value) if !token.is_empty() => {
             value.set_sensitive(true);
             Ok(value)

@@ -51,7 +51,8 @@ impl SharedArgs {
         let path = self.certificate.effective_token_file(self.global.token.as_deref());
         let Some(path) = path.map(Path::to_owned) else { return Ok(None) };
         let read = move || {
-            let mut value = HeaderValue::try_from(format!("Bearer {}", read_token(&path)?))?;
+            let mut value =
+                HeaderValue::try_from(format!("Bearer {}", read_token(&path)?).into_bytes())?;
             value.set_sensitive(true);
             anyhow::Ok(value)
         };

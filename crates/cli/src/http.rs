@@ -144,7 +144,7 @@ impl Http {
         let Some(token) = from_file.as_deref().or(token).filter(|token| !token.is_empty()) else {
             return Ok(Self { trust, ..Self::default() });
         };
-        let value = HeaderValue::try_from(format!("Bearer {token}"));
+        let value = HeaderValue::try_from(format!("Bearer {token}").into_bytes());
         let mut value =
             value.context("--token contains characters that are not valid in a token")?;
         value.set_sensitive(true);

@@ -83,7 +83,7 @@ fn segments(path: &str, resolves: bool) -> Vec<String> {
 }
 
 fn host(host: &str) {
-    let Ok(value) = HeaderValue::from_str(host) else { return };
+    let Ok(value) = HeaderValue::from_bytes(host.as_bytes()) else { return };
     let mut request = Request::new(());
     *request.version_mut() = Version::HTTP_11;
     request.headers_mut().insert(HOST, value);
@@ -106,7 +106,9 @@ fn endpoint(url: &str) {
 fn hop_by_hop(lines: &str) {
     let mut headers = HeaderMap::new();
     for (name, value) in lines.lines().filter_map(|line| line.split_once(':')) {
-        if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), HeaderValue::from_str(value)) {
+        if let (Ok(name), Ok(value)) =
+            (name.parse::<HeaderName>(), HeaderValue::from_bytes(value.as_bytes()))
+        {
             headers.append(name, value);
         }
     }
@@ -143,6 +145,6 @@ fn template(text: &str) {
 }
 
 fn urgency(text: &str) {
-    let Ok(value) = HeaderValue::from_str(text) else { return };
+    let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) else { return };
     let _ = priority(&HeaderMap::from_iter([(HeaderName::from_static("priority"), value)]));
 }

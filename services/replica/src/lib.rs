@@ -293,7 +293,7 @@ fn assemble(
             config: Arc::clone(&context.config),
             read_limits: replica::read_limits::ReadLimits::default(),
             node: context.node.clone(),
-            node_header: context.node.parse().ok(),
+            node_header: context.node.as_bytes().try_into().ok(),
             clock: context.clock.clone(),
             time: driver.time.clone(),
             pins: driver.pins.clone(),

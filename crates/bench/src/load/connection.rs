@@ -33,7 +33,7 @@ impl Endpoint {
         if authority.contains('/') || !authority.contains(':') {
             bail!("invalid URL `{url}`: expected http://host:port, without a path");
         }
-        let host = HeaderValue::from_str(authority)
+        let host = HeaderValue::from_bytes(authority.as_bytes())
             .with_context(|| format!("invalid URL `{url}`: not a valid Host header"))?;
         Ok(Self { authority: authority.to_owned(), host })
     }

@@ -120,7 +120,8 @@ impl Middleware {
         let ServiceInfo { service, base, browser: rules, .. } = &*context.config;
         let guard = browser::Guard::new(service, &base.advertise, &base.browser, rules);
         Self {
-            node: HeaderValue::try_from(&base.node).unwrap_or(HeaderValue::from_static("unnamed")),
+            node: HeaderValue::from_bytes(base.node.as_bytes())
+                .unwrap_or(HeaderValue::from_static("unnamed")),
             in_flight: Arc::new(InFlight::new(base.limits.max_in_flight)),
             long_polls: LongPollLimit::new(&base.limits),
             bodies: BodyAdmission::new(context.budget().clone(), &base.limits),

@@ -118,7 +118,7 @@ fn detail(lookup: &impl Fn(&str) -> Option<String>) -> Result<Detail, Error> {
 }
 
 fn bearer(token: &str) -> Result<HeaderValue, Error> {
-    let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim()))
+    let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim()).into_bytes())
         .map_err(|_| invalid("QUARTET_TOKEN", "it has characters that HTTP does not allow"))?;
     value.set_sensitive(true);
     Ok(value)

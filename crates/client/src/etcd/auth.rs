@@ -187,7 +187,7 @@ async fn log_in(
         }
         Err(error) => return Err(error.into()),
     };
-    let mut value = HeaderValue::try_from(response.token).map_err(|_| {
+    let mut value = HeaderValue::try_from(response.token.into_bytes()).map_err(|_| {
         Error::invalid_response("the coordinator returned a token that is not a valid header value")
     })?;
     value.set_sensitive(true);

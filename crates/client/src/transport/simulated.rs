@@ -45,7 +45,8 @@ fn request(
     mut headers: HeaderMap,
     body: Bytes,
 ) -> Result<Request<Bytes>, http::Error> {
-    let authority = HeaderValue::from_str(&url[Position::BeforeHost..Position::AfterPort])?;
+    let authority =
+        HeaderValue::from_bytes(url[Position::BeforeHost..Position::AfterPort].as_bytes())?;
     headers.entry(HOST).or_insert(authority);
     headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
     let mut request = Request::builder().method(method).uri(url.as_str()).body(body)?;

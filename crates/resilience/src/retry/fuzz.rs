@@ -29,7 +29,7 @@ fn check_retry_after(text: &str) {
     let (header, date) = text.split_once('\n').unwrap_or((text, ""));
     let mut headers = HeaderMap::new();
     for (name, value) in [("retry-after", header), ("date", date)] {
-        let Ok(value) = HeaderValue::from_str(value) else { return };
+        let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) else { return };
         headers.insert(name, value);
     }
     let Some(wait) = retry_after(&headers) else { return };

@@ -316,9 +316,9 @@ mod tests {
     #[track_caller]
     fn assert_retry_after(retry_after: &str, date: Option<&str>, wait: Option<Duration>) {
         let mut headers = HeaderMap::new();
-        headers.insert(RETRY_AFTER, HeaderValue::from_str(retry_after).unwrap());
+        headers.insert(RETRY_AFTER, HeaderValue::from_bytes(retry_after.as_bytes()).unwrap());
         if let Some(date) = date {
-            headers.insert(DATE, HeaderValue::from_str(date).unwrap());
+            headers.insert(DATE, HeaderValue::from_bytes(date.as_bytes()).unwrap());
         }
         assert_eq!(super::retry_after(&headers), wait, "{retry_after}");
     }

@@ -22,7 +22,7 @@ impl Span {
         for header in ["traceparent", "tracestate", BAGGAGE] {
             // A CloudEvent has the same attributes with a prefix.
             let text = attribute(header).or_else(|| attribute(&format!("ce-{header}")));
-            if let Some(Ok(value)) = text.map(HeaderValue::from_str) {
+            if let Some(Ok(value)) = text.map(str::as_bytes).map(HeaderValue::from_bytes) {
                 headers.insert(HeaderName::from_static(header), value);
             }
         }

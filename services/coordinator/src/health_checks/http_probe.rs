@@ -91,7 +91,7 @@ impl Hop {
         for (name, values) in &request.headers {
             for value in values {
                 let name = HeaderName::try_from(name).ok()?;
-                headers.try_append(name, HeaderValue::try_from(value).ok()?).ok()?;
+                headers.try_append(name, HeaderValue::from_bytes(value.as_bytes()).ok()?).ok()?;
             }
         }
         headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("Quartet Health Check"));
@@ -141,7 +141,8 @@ impl Hop {
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
         *request.headers_mut() = self.headers.clone();
-        let authority = HeaderValue::from_str(if uri.port().is_some() { &address } else { host });
+        let authority = if uri.port().is_some() { &address } else { host };
+        let authority = HeaderValue::from_bytes(authority.as_bytes());
         request
             .headers_mut()
             .entry(HOST)

@@ -23,7 +23,7 @@ impl FixedResponse {
         }
         for (name, value) in &spec.headers {
             if let Ok(name) = name.parse::<HeaderName>()
-                && let Ok(value) = HeaderValue::from_str(value.trim())
+                && let Ok(value) = HeaderValue::from_bytes(value.trim().as_bytes())
             {
                 headers.insert(name, value);
             }

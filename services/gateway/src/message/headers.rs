@@ -388,9 +388,9 @@ fn address_value(address: IpAddr) -> HeaderValue {
     HeaderValue::from_bytes(&dotted[..len - 1]).expect("an IPv4 address is a valid header value")
 }
 
-/// Converts text that is known to be printable ASCII to a header value.
+/// Converts text that is known to have no control characters to a header value.
 pub(crate) fn text(value: &str) -> HeaderValue {
-    HeaderValue::from_str(value).expect("addresses, numbers and ids are printable ASCII")
+    HeaderValue::from_bytes(value.as_bytes()).expect("the text has no control characters")
 }
 
 #[cfg(test)]

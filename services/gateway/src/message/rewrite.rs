@@ -21,8 +21,9 @@ impl HeaderMutations {
     /// Parses the changes. They were validated before they were stored, and any invalid entry is
     /// skipped.
     pub(crate) fn new(changes: &HeaderChanges) -> Self {
-        let set =
-            |(name, value): (&String, &String)| Some((name.parse().ok()?, value.parse().ok()?));
+        let set = |(name, value): (&String, &String)| {
+            Some((name.parse().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
+        };
         Self {
             remove: changes.remove.iter().filter_map(|name| name.parse().ok()).collect(),
             set: changes.set.iter().filter_map(set).collect(),

@@ -96,7 +96,8 @@ pub(crate) fn host(
         host: chosen
             .as_ref()
             .map(|authority| strip_trailing_dot(authority.host()).to_ascii_lowercase()),
-        authority: chosen.and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()),
+        authority: chosen
+            .and_then(|authority| HeaderValue::from_bytes(authority.as_str().as_bytes()).ok()),
     })
 }
 

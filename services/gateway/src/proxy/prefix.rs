@@ -49,7 +49,7 @@ pub(crate) fn rewrite_location(response: &mut Response<BoxBody>, prefix: &Header
         Ok(prefix) if !is_below(target.path(), prefix) => prefix,
         _ => "",
     };
-    if let Ok(location) = HeaderValue::try_from(format!("{missing_prefix}{target}")) {
+    if let Ok(location) = HeaderValue::try_from(format!("{missing_prefix}{target}").into_bytes()) {
         response.headers_mut().insert(LOCATION, location);
     }
 }

@@ -69,7 +69,7 @@ impl SiteHandler {
             location.extend(["?", query]);
         }
         let response = Response::builder().status(StatusCode::PERMANENT_REDIRECT);
-        let response = response.header(LOCATION, location).body(Body::empty());
+        let response = response.header(LOCATION, location.into_bytes()).body(Body::empty());
         respond(
             response
                 .map_err(|_| Problem::new(Code::InvalidRequest, "the request's URL is invalid")),

@@ -206,7 +206,7 @@ impl JwtAuth {
             if self.cookie.is_some() { COOKIE_ROUTE_CLAIMS_BYTES } else { u64::MAX };
         if payload.len() as u64 > self.max_claims_bytes.unwrap_or(default_limit) {
             trace::annotate_request("quartet.auth.claims_omitted", true);
-        } else if let Ok(payload) = HeaderValue::from_str(payload) {
+        } else if let Ok(payload) = HeaderValue::from_bytes(payload.as_bytes()) {
             identity.has_optional_claims =
                 self.max_claims_bytes.is_none() && payload.len() > UNCONDITIONAL_CLAIMS_BYTES;
             identity.set(CLAIMS, payload);

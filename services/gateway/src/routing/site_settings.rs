@@ -112,8 +112,8 @@ pub(crate) fn response_headers(spec: &SiteSpec) -> Result<HeaderMap, String> {
     for (text, value) in given {
         let invalid = |cause: &str| format!("response_headers: {text:?} {cause}");
         let name: HeaderName = text.trim().parse().map_err(|_| invalid("is not a header name"))?;
-        let value: HeaderValue =
-            value.trim().parse().map_err(|_| invalid("has a control character in its value"))?;
+        let value: HeaderValue = HeaderValue::from_bytes(value.trim().as_bytes())
+            .map_err(|_| invalid("has a control character in its value"))?;
         if is_hop_by_hop(&name) || name == CONTENT_LENGTH || name == CONTENT_ENCODING {
             return Err(invalid("is managed by the gateway; remove it"));
         }

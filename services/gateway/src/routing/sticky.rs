@@ -72,7 +72,7 @@ impl Stickiness {
         if is_secure {
             cookie.push_str("; Secure");
         }
-        if let Ok(cookie) = HeaderValue::try_from(cookie) {
+        if let Ok(cookie) = HeaderValue::try_from(cookie.into_bytes()) {
             response.append(SET_COOKIE, cookie);
         }
     }

@@ -251,7 +251,10 @@ impl Route {
             upstream,
             policy: Policy::of(spec),
             hash_header: spec.policy.hash_header.as_deref().and_then(|name| name.parse().ok()),
-            upstream_host: rewrite.host.as_deref().and_then(|host| host.parse().ok()),
+            upstream_host: rewrite
+                .host
+                .as_deref()
+                .and_then(|host| HeaderValue::from_bytes(host.as_bytes()).ok()),
             fixed_response: spec.respond.as_ref().map(FixedResponse::new),
             auth: spec.auth.as_ref().map(|auth| Arc::new(RouteAuth::new(auth))),
             restricts_clients: spec.auth.as_ref().is_some_and(restricts_clients),
@@ -415,7 +418,7 @@ fn stripped_prefix(spec: &RouteSpec, matched: &str) -> Option<HeaderValue> {
         None if spec.strip_prefix => matched,
         None => return None,
     };
-    HeaderValue::from_str(stripped).ok().filter(|stripped| !stripped.is_empty())
+    HeaderValue::from_bytes(stripped.as_bytes()).ok().filter(|stripped| !stripped.is_empty())
 }
 
 /// The weight of the route's own service in a traffic split.
@@ -439,7 +442,8 @@ fn split(shares: &[Share], draw: u64) -> Option<&str> {
 
 /// Compiles an entry of `match.headers`, in which `*` stands for any value.
 fn required_header(name: &str, value: &str) -> Option<(HeaderName, Option<HeaderValue>)> {
-    let value = if value == "*" { None } else { Some(value.parse().ok()?) };
+    let value =
+        if value == "*" { None } else { Some(HeaderValue::from_bytes(value.as_bytes()).ok()?) };
     Some((name.parse().ok()?, value))
 }
 

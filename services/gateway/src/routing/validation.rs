@@ -461,7 +461,7 @@ fn check_headers(
     }
     for (name, value) in headers {
         header_name(field, name)?;
-        if HeaderValue::from_str(value).is_err() {
+        if HeaderValue::from_bytes(value.as_bytes()).is_err() {
             return Err(InvalidRoute::HeaderValue { field, name: name.clone() });
         }
     }

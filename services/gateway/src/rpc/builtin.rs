@@ -243,7 +243,7 @@ fn message(
 }
 
 fn header(field: &'static str, value: &str) -> Result<HeaderValue, DataError> {
-    HeaderValue::from_str(value).map_err(|_| DataError::NotAHeader(field))
+    HeaderValue::from_bytes(value.as_bytes()).map_err(|_| DataError::NotAHeader(field))
 }
 
 /// A builder for a path with query parameters.

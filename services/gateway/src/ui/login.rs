@@ -54,7 +54,7 @@ fn set_cookie(token: &str, seconds: u32, Secure(is_secure): Secure) -> Response 
     let secure = if is_secure { "; Secure" } else { "" };
     let cookie =
         format!("{COOKIE}={token}; Path=/ui; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
-    let cookie = HeaderValue::try_from(cookie).ok().map(|mut cookie| {
+    let cookie = HeaderValue::try_from(cookie.into_bytes()).ok().map(|mut cookie| {
         cookie.set_sensitive(true);
         (SET_COOKIE, cookie)
     });

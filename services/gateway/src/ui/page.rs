@@ -289,7 +289,8 @@ pub(super) fn redirect_with_flash(path: &str, done: FormOutcome, count: u64) -> 
 
 /// Returns a 303 redirect with an optional extra header.
 pub(super) fn see_other(path: &str, extra_header: Option<(HeaderName, HeaderValue)>) -> Response {
-    let location = HeaderValue::try_from(path).unwrap_or(HeaderValue::from_static(DASHBOARD));
+    let location =
+        HeaderValue::from_bytes(path.as_bytes()).unwrap_or(HeaderValue::from_static(DASHBOARD));
     let mut response = (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response();
     response.headers_mut().extend(extra_header);
     response

@@ -91,7 +91,7 @@ impl HealthCheck {
         let matched = route.matches.host.clone().filter(|host| !host.starts_with('*'));
         let host = settings.host.or(rewrite.host).or(matched);
         if let Some(host) = host
-            && let Ok(host) = host.parse()
+            && let Ok(host) = HeaderValue::from_bytes(host.as_bytes())
         {
             headers.insert(HOST, host);
         }

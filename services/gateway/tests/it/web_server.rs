@@ -99,6 +99,21 @@ async fn fixed_response_has_route_policies_and_its_paths_share_one_limit() {
 }
 
 #[tokio::test]
+async fn header_values_may_have_utf8() {
+    let routes = "[routes.a]\nmatch.path_prefix = '/a'\nmatch.headers.x-city = 'Zürich'\n\
+         respond.headers.x-fixed = 'café'\nrewrite.response_headers.set.x-set = 'naïve'\n\
+         [routes.moved]\nmatch.path_prefix = '/moved'\nredirect.host = 'new.test'";
+    let proxy = Proxy::start(routes).await;
+    let response = proxy.get("/a", "x-city: Zürich\r\n").await;
+    for line in ["x-fixed: café\r\n", "x-set: naïve\r\n"] {
+        assert!(response.contains(line), "{response}");
+    }
+    assert_eq!(proxy.status("/a", "x-city: Bern\r\n").await, 404);
+    let response = proxy.get("/moved/café", "").await;
+    assert!(response.contains("location: http://new.test/moved/café\r\n"), "{response}");
+}
+
+#[tokio::test]
 async fn files_are_served_only_from_their_directory() {
     let (_directory, root) = site();
     let routes =

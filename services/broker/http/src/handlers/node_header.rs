@@ -19,7 +19,7 @@ const NODE: HeaderName = HeaderName::from_static(api::headers::NODE);
 /// Sets the header if exactly one broker served the request.
 pub(super) fn set(response: &mut Response, served_by: &ServedBy) {
     if let ServedBy::One(name) = served_by
-        && let Ok(name) = HeaderValue::from_str(name)
+        && let Ok(name) = HeaderValue::from_bytes(name.as_bytes())
     {
         response.headers_mut().insert(NODE, name);
     }

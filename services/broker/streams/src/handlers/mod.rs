@@ -180,7 +180,7 @@ fn offset_headers(tail: Position, closed: bool) -> HeaderMap {
 
 /// Converts text that is known to be a valid header value.
 fn text(text: &str) -> HeaderValue {
-    HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static(""))
+    HeaderValue::from_bytes(text.as_bytes()).unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 
 #[derive(utoipa::OpenApi)]

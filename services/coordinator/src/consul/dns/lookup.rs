@@ -141,11 +141,12 @@ impl Lookup {
     ) -> Result<T, ResponseCode> {
         let forwarder = self.consul.datacenters.get(datacenter).ok_or(ResponseCode::ServFail)?;
         let mut headers = HeaderMap::new();
-        if let Ok(own_datacenter) = HeaderValue::from_str(&self.agent().datacenter) {
+        if let Ok(own_datacenter) = HeaderValue::from_bytes(self.agent().datacenter.as_bytes()) {
             headers.insert(FORWARDED_BY, own_datacenter);
         }
         if !self.token.is_empty()
-            && let Ok(credentials) = HeaderValue::try_from(format!("Bearer {}", self.token))
+            && let Ok(credentials) =
+                HeaderValue::try_from(format!("Bearer {}", self.token).into_bytes())
         {
             headers.insert(AUTHORIZATION, credentials);
         }

@@ -161,7 +161,7 @@ fn http_request(
     url.as_str().parse::<Uri>().map_err(|_| invalid_url())?;
     let is_valid = |(name, values): (&String, &Vec<String>)| {
         HeaderName::try_from(name).is_ok()
-            && values.iter().all(|value| HeaderValue::try_from(value).is_ok())
+            && values.iter().all(|value| HeaderValue::from_bytes(value.as_bytes()).is_ok())
     };
     if !headers.iter().all(is_valid) {
         return Err(invalid("Header has a name or value that HTTP does not allow"));

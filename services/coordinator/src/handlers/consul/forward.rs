@@ -126,7 +126,8 @@ fn request_headers(call: &Call, received: &HeaderMap) -> HeaderMap {
     if let Some(credentials) = chassis::auth::credentials(received) {
         headers.insert(header::AUTHORIZATION, credentials);
     }
-    let own = HeaderValue::from_str(&call.agent().datacenter).expect("the name was validated");
+    let own = HeaderValue::from_bytes(call.agent().datacenter.as_bytes())
+        .expect("the name was validated");
     headers.insert(FORWARDED_BY, own);
     if let Some(deadline) = call.deadline {
         let left = deadline.0.saturating_duration_since(tokio::time::Instant::now().into_std());

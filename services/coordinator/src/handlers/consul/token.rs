@@ -16,8 +16,8 @@ pub(super) fn normalize(request: &mut Request) {
     let Some(token) = token.filter(|token| !token.trim().is_empty()) else { return };
     // Text that no header can hold is an unknown token.
     let unknown = |_invalid| HeaderValue::from_static("Bearer ?");
-    let mut value =
-        HeaderValue::try_from(format!("Bearer {}", token.trim())).unwrap_or_else(unknown);
+    let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim()).into_bytes())
+        .unwrap_or_else(unknown);
     value.set_sensitive(true);
     request.headers_mut().remove(HEADER);
     request.headers_mut().insert(header::AUTHORIZATION, value);

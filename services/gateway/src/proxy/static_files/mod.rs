@@ -132,7 +132,7 @@ fn directory_redirect(gateway: &Gateway, head: &Parts) -> ProxyResult {
     if let Some(query) = head.uri.query() {
         location.extend(["?", query]);
     }
-    let location = HeaderValue::try_from(location).map_err(|_| not_found())?;
+    let location = HeaderValue::try_from(location.into_bytes()).map_err(|_| not_found())?;
     let mut response = Response::new(full(""));
     *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
     response.headers_mut().insert(LOCATION, prefix::forwarded(gateway, head, &location));

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use api::gateway::latest::RouteSpec;
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::{Routes, Sample, compile, covers_host, host_of, narrower};
 use crate::routing::table::{RouteTable, is_below};
@@ -80,7 +80,7 @@ fn escapes(
     let mut headers = HeaderMap::new();
     for (name, value) in spec.matches.headers.iter().chain(&redirect.matches.headers) {
         if let Ok(name) = name.parse::<HeaderName>()
-            && let Ok(value) = value.parse()
+            && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
         {
             headers.append(name, value);
         }

@@ -39,7 +39,10 @@ impl Sample {
     fn of(url: Url) -> Option<Self> {
         let host = Target {
             host: Some(strip_trailing_dot(url.host_str()?).to_owned()),
-            authority: HeaderValue::from_str(&url[Position::BeforeHost..Position::AfterPort]).ok(),
+            authority: HeaderValue::from_bytes(
+                url[Position::BeforeHost..Position::AfterPort].as_bytes(),
+            )
+            .ok(),
         };
         let target = normalize_path(url.path()).ok()?.parse().ok()?;
         Some(Self { url, host, target })

@@ -81,13 +81,14 @@ impl Broker {
         let path = format!("/v1/queues/{queue}/messages");
         let mut headers = HeaderMap::new();
         for (name, value) in [(DEDUP_ID, dedup_id), (CORRELATION_ID, id)] {
-            let value = HeaderValue::try_from(value).map_err(|error| Problem::internal(&error))?;
+            let value = HeaderValue::from_bytes(value.as_bytes())
+                .map_err(|error| Problem::internal(&error))?;
             headers.insert(HeaderName::from_static(name), value);
         }
         for (name, value) in
             [(FINGERPRINT_HEADER, attributes.fingerprint), (OWNER_HEADER, attributes.owner)]
         {
-            if let Some(Ok(value)) = value.map(HeaderValue::try_from) {
+            if let Some(Ok(value)) = value.map(str::as_bytes).map(HeaderValue::from_bytes) {
                 headers.insert(name, value);
             }
         }

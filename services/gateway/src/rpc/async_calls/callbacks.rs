@@ -98,7 +98,7 @@ impl AsyncCalls {
 fn headers(callback: &PendingCallback, unix_seconds: u64) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    if let Ok(id) = HeaderValue::try_from(&callback.id) {
+    if let Ok(id) = HeaderValue::from_bytes(callback.id.as_bytes()) {
         headers.insert(WEBHOOK_ID, id);
     }
     headers.insert(WEBHOOK_TIMESTAMP, HeaderValue::from(unix_seconds));

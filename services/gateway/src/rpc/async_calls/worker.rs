@@ -291,7 +291,7 @@ async fn retry_while_unavailable<T, F: Future<Output = Result<T, Problem>>>(
 
 /// Returns the headers with which a call is executed.
 fn headers(key: &str, authorization: Option<HeaderValue>) -> HeaderMap {
-    let key = HeaderValue::try_from(key).ok();
+    let key = HeaderValue::from_bytes(key.as_bytes()).ok();
     let key = key.map(|key| (HeaderName::from_static(IDEMPOTENCY_KEY), key));
     key.into_iter().chain(authorization.map(|value| (AUTHORIZATION, value))).collect()
 }

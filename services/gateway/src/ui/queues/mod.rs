@@ -219,7 +219,7 @@ pub(super) async fn send(
     form: Form,
 ) -> Result<Response, Problem> {
     let mut message = Payload::message(&form);
-    if let Ok(priority) = HeaderValue::from_str(form.get("priority")) {
+    if let Ok(priority) = HeaderValue::from_bytes(form.get("priority").as_bytes()) {
         message.headers.insert(HeaderName::from_static(PRIORITY), priority);
     }
     let path = format!("{}/messages", path_of(&name));

@@ -51,7 +51,7 @@ fn message(form: &Form) -> Payload {
     let text = str::from_utf8(&key).ok().filter(|text| !text.contains(char::is_control));
     if let Some(text) = text
         && text.trim() == text
-        && let Ok(value) = HeaderValue::from_str(text)
+        && let Ok(value) = HeaderValue::from_bytes(text.as_bytes())
     {
         message.headers.insert(HeaderName::from_static(KEY), value);
         return message;

@@ -191,8 +191,9 @@ fn change(operation: &Operation, now_ms: u64) -> Result<Change> {
             };
             input::check_value(&value)?;
             content_type.as_deref().map(input::check_content_type).transpose()?;
-            let is_header =
-                |text: &String| text.len() <= MAX_NAME_BYTES && HeaderValue::from_str(text).is_ok();
+            let is_header = |text: &String| {
+                text.len() <= MAX_NAME_BYTES && HeaderValue::from_bytes(text.as_bytes()).is_ok()
+            };
             if content_type.as_ref().is_some_and(|text| !is_header(text)) {
                 return Err(invalid(
                     "`content_type` must be a valid header value of at most 255 bytes",

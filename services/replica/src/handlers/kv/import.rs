@@ -81,7 +81,7 @@ fn check(import: &Import) -> Result<()> {
     let mut is_valid = content_type.len() <= MAX_NAME_BYTES && import.is_valid();
     if !is_header(record) {
         input::check_content_type(content_type)?;
-        is_valid &= HeaderValue::from_str(content_type).is_ok();
+        is_valid &= HeaderValue::from_bytes(content_type.as_bytes()).is_ok();
     }
     if is_valid { Ok(()) } else { Err(malformed()) }
 }

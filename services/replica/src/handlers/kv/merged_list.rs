@@ -158,7 +158,7 @@ pub(super) fn is_local(
 /// Parses the `x-session` header of a group's response.
 pub(super) fn tokens(session: &str) -> Result<Vec<Position>> {
     let mut headers = http::HeaderMap::new();
-    if let Ok(value) = HeaderValue::from_str(session)
+    if let Ok(value) = HeaderValue::from_bytes(session.as_bytes())
         && !session.is_empty()
     {
         headers.insert(headers::SESSION, value);
