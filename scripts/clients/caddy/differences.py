@@ -66,7 +66,7 @@ BARE_PREFIX = Difference("A prefix also matches the path without its trailing sl
 CASE_SENSITIVE = Difference("Paths are case-sensitive (RFC 3986).", {"application": "web"})
 KEEPS_QUERY = Difference("A redirect keeps the query.", {"location": "https://plane.test/spaces/?a=1"})
 NO_CLIENT_PREFIX = Difference("Only a trusted proxy can report a prefix.", {"seen-x-forwarded-prefix": ""})
-EMPTY_416 = Difference("The response has no text.", {"body": "", "content-type": "text/css; charset=utf-8"})
+EMPTY_416 = Difference("The response has no text and no media type.", {"body": "", "content-type": ""})
 EMPTY_412 = Difference("A response without a body has no media type.", {"content-type": ""})
 SEVERAL_RANGES = whole_file("A server may ignore a request for several ranges (RFC 9110).", "0123456789")
 UNKNOWN_UNIT = whole_file("A server must ignore an unknown range unit (RFC 9110).", "0123456789")
