@@ -11,11 +11,13 @@
 
 mod frame_queue;
 pub(crate) mod frames;
+mod gate;
 mod handover;
 pub(crate) mod metrics;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use mutex::{Mutex, MutexGuard};
 use redis::{EventFlags, Message, PubSub};
@@ -26,6 +28,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::frame_queue::FrameQueue;
 use self::frames::{Broadcast, Downstream, FlagsOverride, Upstream};
+pub(crate) use self::gate::GenerationGate;
 use self::handover::Handover;
 pub(crate) use self::handover::{HANDOVER_TIMEOUT, StartAt};
 use self::metrics::Metrics;
@@ -83,7 +86,6 @@ pub(crate) enum Forwarding {
 
 #[derive(Default)]
 struct Links {
-    generation: u64,
     upstream: Option<UpstreamLink>,
     /// The queues of the nodes that get their messages from this one.
     downstream: Vec<Arc<FrameQueue>>,
@@ -106,6 +108,8 @@ pub(crate) struct Bus {
     pub(crate) local: Arc<PubSub>,
     /// Held during a delivery, which gives all subscribers and links the same order.
     links: Mutex<Links>,
+    /// The latest generation. It changes only while `links` is locked.
+    generation: Arc<AtomicU64>,
     connectivity: watch::Sender<Connectivity>,
     pub(crate) metrics: Metrics,
 }
@@ -118,6 +122,7 @@ impl Bus {
             metrics: Metrics::new(&local, registry),
             local,
             links: Mutex::default(),
+            generation: Arc::default(),
             connectivity: watch::Sender::new(Connectivity::Disconnected { since: Instant::now() }),
         })
     }
@@ -150,9 +155,10 @@ impl Bus {
             upstream.forward(&Broadcast::EventFlags(flags));
         }
         if start == StartAt::NextMessage {
-            links.generation += 1;
+            self.generation.fetch_add(1, Relaxed);
         }
-        self.set_connectivity(Connectivity::Connected { epoch, generation: links.generation });
+        let generation = self.generation.load(Relaxed);
+        self.set_connectivity(Connectivity::Connected { epoch, generation });
     }
 
     /// Ends the generation, if there is one, and with it all links.

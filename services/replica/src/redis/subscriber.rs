@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Server;
 use super::publish::bus_error;
-use crate::pubsub::Connectivity;
+use crate::pubsub::{Connectivity, GenerationGate};
 use crate::replica::broadcast::BusError;
 
 /// The time without a primary after which a subscriber with an ambiguous pattern is disconnected too.
@@ -37,6 +37,7 @@ struct State {
     interest: Interest,
     /// The generation of the bus in which the connection has not missed a message.
     generation: Option<u64>,
+    gate: Arc<GenerationGate>,
     subscribed_at: Instant,
     has_received: Arc<AtomicBool>,
     listed: BTreeMap<Subscription, Consumption>,
@@ -75,6 +76,7 @@ impl Subscriber {
             Box::new(State {
                 interest,
                 generation,
+                gate: Arc::new(GenerationGate::new(&self.server.replica.shared.bus)),
                 subscribed_at: Instant::now(),
                 has_received: Arc::default(),
                 listed: BTreeMap::new(),
@@ -85,6 +87,8 @@ impl Subscriber {
             state.generation = generation;
         }
         state.interest = interest;
+        // The other subscribers may stay connected in the next generation.
+        state.gate.require(state.generation.filter(|_| interest == Interest::Messages));
         let free_slots = MAX_LISTED_SUBSCRIPTIONS.saturating_sub(state.listed.len());
         for subscription in update.added().take(free_slots) {
             let kind = if subscription.is_pattern() { "pattern" } else { "channel" };
@@ -94,7 +98,11 @@ impl Subscriber {
 
         let pusher = self.pusher.clone();
         let has_received = Arc::clone(&state.has_received);
+        let gate = Arc::clone(&state.gate);
         self.server.replica.shared.bus.local.subscribe(self.id, update, move |message| {
+            if !gate.is_open() {
+                return false;
+            }
             has_received.store(true, Relaxed);
             pusher.push(message)
         });

@@ -50,7 +50,10 @@ impl ReplicaHandle {
         deadline: Instant,
     ) -> Result<(), BusError> {
         let bus = &self.shared.bus;
-        if self.may_ack_without_quorum()
+        let epoch = self.shared.view.borrow().epoch;
+        // The bus follows a promotion late, and has the subscribers of the previous epoch until then.
+        if bus.connectivity().is_connected_in(epoch)
+            && self.may_ack_without_quorum()
             && !bus.needs_pause()
             && let Some(after) = self.announced_index()
             && bus.deliver(broadcast, after)
