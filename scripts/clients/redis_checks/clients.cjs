@@ -14,7 +14,9 @@ const sentinels = ports.map((port) => ({ host: "127.0.0.1", port: Number(port) }
 async function checkExpress(client) {
   const app = express();
   const limits = new (require("rate-limit-redis").RedisStore)({ sendCommand: (...words) => client.sendCommand(words) });
-  const sessions = new (require("connect-redis").RedisStore)({ client });
+  // connect-redis is only an ES module, and `import` ignores NODE_PATH.
+  const { RedisStore } = await import(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`);
+  const sessions = new RedisStore({ client });
   app.use(rateLimit({ limit: 2, windowMs: 600_000, store: limits }));
   app.use(session({ store: sessions, secret: "key", resave: false, saveUninitialized: false }));
   app.get("/", (request, response) => response.json((request.session.visits = (request.session.visits ?? 0) + 1)));
