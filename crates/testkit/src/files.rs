@@ -11,6 +11,7 @@ use std::process::Command;
 #[must_use]
 pub fn binary(name: &str) -> PathBuf {
     // The programs are in the profile's directory, such as `target/debug`, and the test is below it.
+    // Cargo creates `examples` there in every build.
     let test = std::env::current_exe().expect("the test has a path");
     let profile = test.ancestors().find(|directory| directory.join("examples").is_dir());
     let path = profile.expect("the test is in a target directory").join(name);

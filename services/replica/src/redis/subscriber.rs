@@ -87,7 +87,7 @@ impl Subscriber {
             state.generation = generation;
         }
         state.interest = interest;
-        // The other subscribers may stay connected in the next generation.
+        // A possible Sentinel client may stay connected in the next generation.
         state.gate.require(state.generation.filter(|_| interest == Interest::Messages));
         let free_slots = MAX_LISTED_SUBSCRIPTIONS.saturating_sub(state.listed.len());
         for subscription in update.added().take(free_slots) {

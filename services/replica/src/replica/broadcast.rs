@@ -51,7 +51,7 @@ impl ReplicaHandle {
     ) -> Result<(), BusError> {
         let bus = &self.shared.bus;
         let epoch = self.shared.view.borrow().epoch;
-        // The bus follows a promotion late, and has the subscribers of the previous epoch until then.
+        // Just after a promotion, the bus still has the subscribers of the previous epoch.
         if bus.connectivity().is_connected_in(epoch)
             && self.may_ack_without_quorum()
             && !bus.needs_pause()
