@@ -67,6 +67,23 @@ async fn concurrent_requests_each_get_own_reply() {
 }
 
 #[tokio::test]
+async fn location_escapes_extended_queue_name() {
+    let broker = Broker::start().await;
+    let queue = "/v1/queues/w%40host%2F%C3%BC%3F";
+    broker.put(queue, json!({ "options": {} })).await;
+    let accepted = broker.post_raw(&format!("{queue}/requests?wait_seconds=0"), &[], "x").await;
+    assert_eq!(accepted.status(), 202);
+    let location = accepted.headers()["location"].to_str().unwrap().to_owned();
+
+    let received = broker.receive(&format!("{queue}/receive"), 1, 20.0).await;
+    let reply = json!({ "ack_id": received[0]["ack_id"], "data": "late" });
+    assert_eq!(broker.post(&format!("{queue}/replies"), reply).await["result"], "ok");
+    let found = broker.get(&format!("{location}&wait_seconds=20")).await;
+    assert_eq!(found["messages"][0]["data"], "late");
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn late_reply_is_available_at_location() {
     let broker = Broker::start().await;
     broker.put("/v1/queues/q", json!({})).await;

@@ -11,6 +11,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use broker_core::Broker;
 use broker_core::delivery::long_poll::WaitLimit;
+use broker_core::encoding::name;
 use broker_core::handlers::params::{BinaryPayload, ExtendedName, JsonPayload, RetryHeader};
 use broker_core::request_reply::{ReplyRetention, correlation};
 use chassis::Caller;
@@ -95,7 +96,7 @@ async fn request(
     if requested.reply.is_some() {
         return Ok(Json(requested).into_response());
     }
-    let requests = REQUESTS.replace("{queue}", queue.as_str());
+    let requests = REQUESTS.replace("{queue}", &name::escape(&queue));
     let location = format!("{requests}?correlation_id={}", percent_encode(&id));
     Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(requested)).into_response())
 }
