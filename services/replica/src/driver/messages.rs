@@ -170,7 +170,7 @@ impl Driver {
         let through = self.config.redis.announced_index(self.core.commit(), self.core.durable());
         let messages = self.messages.take_through(through);
         if !messages.is_empty() {
-            self.bus.deliver(&Broadcast::Messages(messages), through);
+            self.bus.publish(self.core.epoch(), &Broadcast::Messages(messages), through);
         }
     }
 }

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use replication::Epoch;
 use tokio::time::Instant;
 
 use super::frames::Downstream;
@@ -41,6 +42,11 @@ pub(super) struct Replay {
 }
 
 impl Handover {
+    /// Returns whether a node that is connected in the epoch `connected` has all messages before `epoch`.
+    pub(super) fn continues(&self, connected: Epoch, epoch: Epoch) -> bool {
+        matches!(self, Self::Recording(_)) && epoch == connected.next()
+    }
+
     pub(super) fn record(&mut self, frame: &Bytes) {
         let Self::Recording(replay) = self else { return };
         replay.bytes += size_of::<Bytes>() + frame.len();

@@ -108,7 +108,7 @@ pub(crate) struct Bus {
     pub(crate) local: Arc<PubSub>,
     /// Held during a delivery, which gives all subscribers and links the same order.
     links: Mutex<Links>,
-    /// The latest generation. It changes only while `links` is locked.
+    /// Increases when a generation starts or ends, and only while `links` is locked.
     generation: Arc<AtomicU64>,
     connectivity: watch::Sender<Connectivity>,
     pub(crate) metrics: Metrics,
@@ -163,12 +163,16 @@ impl Bus {
 
     /// Ends the generation, if there is one, and with it all links.
     pub(crate) fn disconnect(&self) {
-        let mut links = self.links();
+        self.end_generation(&mut self.links());
+    }
+
+    fn end_generation(&self, links: &mut Links) {
         links.close();
         if !matches!(links.handover, Handover::Sealed) {
             links.handover = Handover::None;
         }
         if !matches!(self.connectivity(), Connectivity::Disconnected { .. }) {
+            self.generation.fetch_add(1, Relaxed);
             self.set_connectivity(Connectivity::Disconnected { since: Instant::now() });
         }
     }
@@ -208,15 +212,33 @@ impl Bus {
         true
     }
 
+    /// Like [`Self::deliver`], for a broadcast that starts on this node in `epoch`.
+    ///
+    /// The bus follows a promotion with a delay. If its subscribers may have missed the last messages of
+    /// the previous epoch, their generation ends first.
+    pub(crate) fn publish(&self, epoch: Epoch, broadcast: &Broadcast, after: Index) -> bool {
+        let links = &mut *self.links();
+        if let Connectivity::Connected { epoch: connected, .. } = self.connectivity()
+            && connected < epoch
+            && !links.handover.continues(connected, epoch)
+        {
+            self.end_generation(links);
+        }
+        self.deliver_to(links, broadcast, after)
+    }
+
     /// Delivers `broadcast` on this node, and passes it on to the nodes downstream. They deliver it
     /// when they have the entry at the index `after`. Returns false if the bus is sealed.
     pub(crate) fn deliver(&self, broadcast: &Broadcast, after: Index) -> bool {
-        let mut links = self.links();
+        self.deliver_to(&mut self.links(), broadcast, after)
+    }
+
+    fn deliver_to(&self, links: &mut Links, broadcast: &Broadcast, after: Index) -> bool {
         if matches!(links.handover, Handover::Sealed) {
             return false;
         }
         match broadcast {
-            Broadcast::Messages(messages) => self.deliver_locally(messages),
+            Broadcast::Messages(messages) => self.deliver_to_subscribers(messages),
             Broadcast::EventFlags(flags) => {
                 if links.flags_override.is_some_and(|current| current.version > flags.version) {
                     return true;
@@ -240,6 +262,12 @@ impl Bus {
 
     /// Delivers `messages` to the subscribers of this node only.
     pub(crate) fn deliver_locally(&self, messages: &[Message]) {
+        // The generation must not change during a delivery.
+        let _links = self.links();
+        self.deliver_to_subscribers(messages);
+    }
+
+    fn deliver_to_subscribers(&self, messages: &[Message]) {
         let delivery = self.local.deliver(messages);
         self.metrics.count(messages.len(), delivery);
     }

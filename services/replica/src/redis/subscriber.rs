@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use chassis::connections::{Consumption, Listing, Resource};
@@ -35,11 +34,8 @@ pub(super) struct Subscriber {
 
 struct State {
     interest: Interest,
-    /// The generation of the bus in which the connection has not missed a message.
-    generation: Option<u64>,
     gate: Arc<GenerationGate>,
     subscribed_at: Instant,
-    has_received: Arc<AtomicBool>,
     listed: BTreeMap<Subscription, Consumption>,
 }
 
@@ -75,20 +71,15 @@ impl Subscriber {
         let state = self.state.get_or_insert_with(|| {
             Box::new(State {
                 interest,
-                generation,
                 gate: Arc::new(GenerationGate::new(&self.server.replica.shared.bus)),
                 subscribed_at: Instant::now(),
-                has_received: Arc::default(),
                 listed: BTreeMap::new(),
             })
         });
-        // Earlier subscriptions to messages keep their generation, which may have ended already.
-        if state.interest != Interest::Messages && !state.has_received.load(Relaxed) {
-            state.generation = generation;
-        }
         state.interest = interest;
-        // A possible Sentinel client may stay connected in the next generation.
-        state.gate.require(state.generation.filter(|_| interest == Interest::Messages));
+        if let Some(generation) = generation {
+            state.gate.bind(generation);
+        }
         let free_slots = MAX_LISTED_SUBSCRIPTIONS.saturating_sub(state.listed.len());
         for subscription in update.added().take(free_slots) {
             let kind = if subscription.is_pattern() { "pattern" } else { "channel" };
@@ -97,23 +88,20 @@ impl Subscriber {
         }
 
         let pusher = self.pusher.clone();
-        let has_received = Arc::clone(&state.has_received);
         let gate = Arc::clone(&state.gate);
-        self.server.replica.shared.bus.local.subscribe(self.id, update, move |message| {
-            if !gate.is_open() {
-                return false;
-            }
-            has_received.store(true, Relaxed);
-            pusher.push(message)
-        });
+        self.server
+            .replica
+            .shared
+            .bus
+            .local
+            .subscribe(self.id, update, move |message| gate.admit() && pusher.push(message));
         Ok(())
     }
 
-    /// Returns the generation for the subscriptions of `update`. A Sentinel client needs none.
+    /// Returns the generation for the subscriptions of `update`. A possible Sentinel client gets none.
     async fn current_generation(&self, update: &PubSubUpdate) -> Result<Option<u64>, Error> {
         let replica = &self.server.replica;
-        let now = replica.shared.clock.now();
-        let deadline = match update.interest() {
+        match update.interest() {
             Interest::Messages if update.added().len() > 0 => {
                 // The bus notices a partition only at its next poll.
                 if replica.is_partitioned() {
@@ -127,36 +115,35 @@ impl Subscriber {
                     generation = replica.wait_for_bus(replica.deadline_or_default(None)) => generation,
                     _ = is_partitioned.wait_for(is_confirmed) => Err(BusError::Disconnected),
                 };
-                return generation.map(Some).map_err(bus_error);
+                generation.map(Some).map_err(bus_error)
             }
-            // The link follows the replication stream within moments.
-            Interest::Ambiguous if replica.view().is_connected() => now + Duration::from_secs(1),
-            _ => now,
-        };
-        Ok(replica.wait_for_bus(deadline).await.ok())
+            Interest::Ambiguous if replica.view().is_connected() => {
+                // The link follows the replication stream within moments. A Sentinel client needs none.
+                let deadline = replica.shared.clock.now() + Duration::from_secs(1);
+                let _ = replica.wait_for_bus(deadline).await;
+                Ok(None)
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Returns whether the client must be disconnected, because it may have missed messages.
-    pub(super) fn is_interrupted(&mut self) -> bool {
-        let Some(state) = &mut self.state else { return false };
+    pub(super) fn is_interrupted(&self) -> bool {
+        let Some(state) = &self.state else { return false };
         let bus = &self.server.replica.shared.bus;
+        // Read first, so that it is never newer than the connectivity.
+        let bound = state.gate.generation();
         let is_interrupted = match (state.interest, bus.connectivity()) {
-            (_, Connectivity::Connected { generation, .. })
-                if state.generation == Some(generation) =>
-            {
-                false
+            (_, Connectivity::Connected { generation, .. }) => {
+                bound.is_some_and(|bound| bound != generation)
             }
             (Interest::Messages, _) => true,
             (Interest::Ambiguous, Connectivity::Disconnected { since }) => {
                 since.max(state.subscribed_at).elapsed() >= AMBIGUOUS_TIMEOUT
                     || self.server.replica.is_partitioned()
             }
-            (Interest::Ambiguous, _) if state.has_received.load(Relaxed) => true,
-            (_, Connectivity::Connected { generation, .. }) => {
-                state.generation = Some(generation);
-                false
-            }
-            _ => false,
+            (_, Connectivity::Disconnected { .. }) => false,
+            (_, Connectivity::Unsupported) => bound.is_some(),
         };
         if is_interrupted {
             bus.metrics.interrupted_subscribers.inc();

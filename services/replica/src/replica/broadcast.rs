@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use chassis::progress::Cause;
-use replication::Index;
 use tokio::time::{sleep, timeout_at};
 
 use super::ReplicaHandle;
@@ -36,11 +35,19 @@ impl ReplicaHandle {
             && !(shared.promotion.elects() && shared.progress.is_stalled_by(Cause::Quorum))
     }
 
-    /// On the primary, returns the newest entry whose Redis client may have got its reply.
-    fn announced_index(&self) -> Option<Index> {
-        let view = self.shared.view.borrow();
-        let index = self.shared.config.redis.announced_index(view.commit, view.visible.index);
-        self.is_acting_primary(&view).then_some(index)
+    /// Publishes `broadcast` after the newest entry whose Redis client may have got its reply. Returns
+    /// false unless this node is the acting primary, and its bus has followed the promotion.
+    fn publish_as_primary(&self, broadcast: &Broadcast) -> bool {
+        let shared = &self.shared;
+        let view = shared.view.borrow();
+        let is_primary = self.is_acting_primary(&view);
+        let epoch = view.epoch;
+        let after = shared.config.redis.announced_index(view.commit, view.visible.index);
+        // The driver cannot publish a view while this one is borrowed.
+        drop(view);
+        is_primary
+            && shared.bus.connectivity().is_connected_in(epoch)
+            && shared.bus.publish(epoch, broadcast, after)
     }
 
     /// Returns when the primary has delivered `broadcast`, and has queued it for the other nodes.
@@ -50,13 +57,7 @@ impl ReplicaHandle {
         deadline: Instant,
     ) -> Result<(), BusError> {
         let bus = &self.shared.bus;
-        let epoch = self.shared.view.borrow().epoch;
-        // Just after a promotion, the bus still has the subscribers of the previous epoch.
-        if bus.connectivity().is_connected_in(epoch)
-            && self.may_ack_without_quorum()
-            && !bus.needs_pause()
-            && let Some(after) = self.announced_index()
-            && bus.deliver(broadcast, after)
+        if self.may_ack_without_quorum() && !bus.needs_pause() && self.publish_as_primary(broadcast)
         {
             return Ok(());
         }
@@ -79,10 +80,14 @@ impl ReplicaHandle {
                 }
                 Forwarding::Congested => BusError::Congested,
                 Forwarding::NoLink if bus.needs_pause() => BusError::Congested,
-                Forwarding::NoLink => match self.confirmed_index(deadline).await {
-                    Some(after) if bus.deliver(broadcast, after) => return Ok(()),
-                    Some(_) | None => BusError::Disconnected,
-                },
+                Forwarding::NoLink => {
+                    if self.is_confirmed_primary(deadline).await
+                        && self.publish_as_primary(broadcast)
+                    {
+                        return Ok(());
+                    }
+                    BusError::Disconnected
+                }
             };
             if self.shared.clock.now() >= deadline {
                 return Err(failure);
@@ -91,13 +96,10 @@ impl ReplicaHandle {
         }
     }
 
-    /// Like [`Self::announced_index`], with a leadership check if the lease has expired. After a pause
-    /// of this process, another primary may have all the subscribers.
-    async fn confirmed_index(&self, deadline: Instant) -> Option<Index> {
-        if !self.may_ack_without_quorum() {
-            self.check_leadership(deadline).await.ok()?;
-        }
-        self.announced_index()
+    /// Returns whether the lease is valid, or a leadership check succeeds. After a pause of this process,
+    /// another primary may have all the subscribers.
+    async fn is_confirmed_primary(&self, deadline: Instant) -> bool {
+        self.may_ack_without_quorum() || self.check_leadership(deadline).await.is_ok()
     }
 
     /// Waits until this node receives the messages of the current epoch, and returns the generation.

@@ -145,6 +145,25 @@ async fn switchover_disconnects_subscribers_but_not_sentinel_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_write_of_new_primary_does_not_reach_subscribers_of_previous_epoch() {
+    let cluster = start().await;
+    let mut subscriber = subscriber_of(&cluster, 1, "SUBSCRIBE news").await;
+    let mut monitor = subscriber_of(&cluster, 1, "PSUBSCRIBE *").await;
+    let mut writer = RedisClient::of_node(&cluster, 1).await;
+    writer.expect(&[("PUBLISH news early", ":2")]).await;
+    expect_messages(&mut subscriber, &["news early"]).await;
+    expect_messages(&mut monitor, &["news early"]).await;
+
+    cluster.promote(1).await;
+    writer.pipeline(&["MULTI", "SET a 1", "PUBLISH news late", "EXEC"]).await;
+    writer.expect(&[("GET a", "$1 1")]).await;
+    assert_eq!(subscriber.receive().await, None);
+    while let Some(message) = monitor.receive().await {
+        assert!(!message.contains("late"), "{message}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_without_primary_rejects_pubsub_but_serves_sentinel_clients() {
     let mut cluster = start().await;
     cluster.kill(2).await;
