@@ -16,6 +16,7 @@ mod connection;
 mod connection_state;
 mod handshake;
 mod http2;
+mod key_exchange;
 mod protocol;
 mod proxy_protocol;
 pub(crate) mod raw;

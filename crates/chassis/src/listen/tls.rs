@@ -16,14 +16,16 @@ use client::credentials::{
 };
 use mutex::Mutex;
 use runtime::net::TcpStream;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::{ResolvesServerCert, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 use tokio_util::either::Either;
 
 use super::certificate::{self, RevokedSerials};
+use super::key_exchange::ServerConfigs;
 use super::server_certificates::{Resolver, ServerCertificate, ServerCertificates};
 use super::tls_checks::{Certificates, Expectations, NodeIdentity};
 use super::tls_stream::TlsStream;
@@ -116,9 +118,9 @@ struct Contents {
 
 /// One version of the files, parsed.
 struct Loaded {
-    config: Arc<ServerConfig>,
-    /// Replaces `config` on a local address that an additional certificate names.
-    by_local_address: BTreeMap<IpAddr, Arc<ServerConfig>>,
+    configs: ServerConfigs,
+    /// Replaces `configs` on a local address that an additional certificate names.
+    by_local_address: BTreeMap<IpAddr, ServerConfigs>,
     revoked: RevokedSerials,
     certificates: Certificates,
 }
@@ -298,8 +300,8 @@ impl ServerTls {
         }
         let loaded = self.loaded();
         let local_address = stream.local_addr()?.ip().to_canonical();
-        let config = loaded.by_local_address.get(&local_address).unwrap_or(&loaded.config);
-        let accepted = TlsStream::accept(stream, Arc::clone(config)).await;
+        let configs = loaded.by_local_address.get(&local_address).unwrap_or(&loaded.configs);
+        let accepted = TlsStream::accept(stream, |groups| configs.select(groups)).await;
         let stream = accepted.map_err(|error| self.classify(error))?;
         if self.files.ca.is_some() {
             self.authorize(stream.peer_certificates(), &loaded.revoked)
@@ -501,31 +503,32 @@ impl Files {
         }
         let default = (!additional.is_empty()).then(|| additional.remove(0));
         let certificates = default.map(|default| ServerCertificates::new(default, additional));
-        let resolver = |files| Resolver { hosts: Arc::clone(&self.hosts), files };
-        let config = self.configure(contents, policy, resolver(certificates.clone()))?;
+        let resolver = |files| -> Arc<dyn ResolvesServerCert> {
+            Arc::new(Resolver { hosts: Arc::clone(&self.hosts), files })
+        };
+        let mut provider = tls_provider::ring();
+        provider.cipher_suites.retain(|suite| policy.allows_suite(*suite));
+        let configs = ServerConfigs::new(provider, |provider| {
+            self.configure(contents, provider, resolver(certificates.clone()))
+        })?;
         let mut by_local_address = BTreeMap::new();
         for (address, files) in certificates.iter().flat_map(ServerCertificates::by_local_address) {
-            let mut for_address = ServerConfig::clone(&config);
-            for_address.cert_resolver = Arc::new(resolver(Some(files)));
-            by_local_address.insert(address, Arc::new(for_address));
+            by_local_address.insert(address, configs.with_certificates(&resolver(Some(files))));
         }
         let certificates = self.certificates(contents)?;
-        Ok(Arc::new(Loaded { config, by_local_address, revoked, certificates }))
+        Ok(Arc::new(Loaded { configs, by_local_address, revoked, certificates }))
     }
 
     fn configure(
         &self,
         contents: &Contents,
-        policy: &TlsPolicy,
-        certificates: Resolver,
-    ) -> Result<Arc<ServerConfig>, TlsError> {
-        let mut provider = tls_provider::ring();
-        provider.cipher_suites.retain(|suite| policy.allows_suite(*suite));
+        provider: Arc<CryptoProvider>,
+        certificates: Arc<dyn ResolvesServerCert>,
+    ) -> Result<ServerConfig, TlsError> {
         let mut versions = rustls::ALL_VERSIONS.to_vec();
         versions.retain(|version| {
             provider.cipher_suites.iter().any(|suite| suite.version() == *version)
         });
-        let provider = Arc::new(provider);
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
             .expect("a valid policy allows at least one cipher suite");
@@ -542,16 +545,72 @@ impl Files {
             }
             _ => config.with_no_client_auth(),
         };
-        let mut config = config.with_cert_resolver(Arc::new(certificates));
+        let mut config = config.with_cert_resolver(certificates);
         let protocols: [&[u8]; 3] = [b"h2", b"http/1.1", b"http/1.0"];
         config.alpn_protocols = protocols.map(<[u8]>::to_vec).into();
-        Ok(Arc::new(config))
+        Ok(config)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    use rustls::version::{TLS12, TLS13};
+    use rustls::{ClientConfig, HandshakeKind};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsConnector;
+
     use super::*;
+
+    #[tokio::test]
+    async fn handshake_uses_first_group_of_client_without_retry() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+        let files = TlsSettings {
+            certificate_file: path("certificate"),
+            key_file: path("key"),
+            ..TlsSettings::default()
+        };
+        let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        std::fs::write(&files.certificate_file, identity.cert.pem()).unwrap();
+        std::fs::write(&files.key_file, identity.signing_key.serialize_pem()).unwrap();
+        let tls = ServerTls::open(&files).unwrap().expect("TLS is configured");
+        let mut roots = RootCertStore::empty();
+        roots.add(identity.cert.der().clone()).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let cases = [
+            (tls_provider::ring().kx_groups, X25519),
+            (vec![SECP256R1, SECP384R1, X25519], SECP256R1),
+            (vec![SECP384R1, X25519], SECP384R1),
+            (vec![SECP384R1], SECP384R1),
+        ];
+        for (groups, expected) in cases {
+            for (version, fragment) in [(&TLS12, None), (&TLS13, None), (&TLS13, Some(32))] {
+                let provider = CryptoProvider { kx_groups: groups.clone(), ..tls_provider::ring() };
+                let mut config = ClientConfig::builder_with_provider(provider.into())
+                    .with_protocol_versions(&[version])
+                    .unwrap()
+                    .with_root_certificates(roots.clone())
+                    .with_no_client_auth();
+                config.max_fragment_size = fragment;
+                let address = listener.local_addr().unwrap();
+                let socket = tokio::net::TcpStream::connect(address).await.unwrap();
+                let name = "localhost".try_into().unwrap();
+                let (server, client) = tokio::join!(
+                    tls.accept(listener.accept().await.unwrap().0.into()),
+                    TlsConnector::from(Arc::new(config)).connect(name, socket)
+                );
+                server.unwrap();
+                let (_, client) = client.unwrap().into_inner();
+                let group = client.negotiated_key_exchange_group().unwrap();
+                assert_eq!(
+                    (group.name(), client.handshake_kind()),
+                    (expected.name(), Some(HandshakeKind::Full)),
+                    "{groups:?}, {version:?}, {fragment:?}"
+                );
+            }
+        }
+    }
 
     #[test]
     fn reload_applies_new_certificate_and_keeps_old_one_on_error() {

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BytesMut};
-use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
-use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
+use rustls::server::{Acceptor, ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
 };
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use rustls::{NamedGroup, ServerConfig};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 
@@ -29,6 +29,9 @@ const RECORD_OVERHEAD_BYTES: usize = 32;
 
 /// The size of a read from the socket.
 const READ_BYTES: usize = 32 * 1024;
+
+/// The size of a read that fits the `ClientHello` of common clients.
+const CLIENT_HELLO_BYTES: usize = 4 * 1024;
 
 /// Maximum bytes of the records that an incomplete handshake message is split into.
 const MAX_INCOMPLETE_BYTES: usize = 64 * 1024;
@@ -62,16 +65,26 @@ enum Output<'a> {
 
 impl TlsStream {
     /// Performs the handshake. The error of a failed one contains the [`rustls::Error`].
-    pub(super) async fn accept(socket: TcpStream, config: Arc<ServerConfig>) -> io::Result<Self> {
+    ///
+    /// `config` gets the key exchange groups that the client offers.
+    pub(super) async fn accept(
+        mut socket: TcpStream,
+        config: impl FnOnce(&[NamedGroup]) -> Arc<ServerConfig>,
+    ) -> io::Result<Self> {
+        let mut incoming = Vec::new();
+        let config = config(&read_offered_groups(&mut socket, &mut incoming).await?);
         let mut stream = Self {
             socket,
             connection: UnbufferedServerConnection::new(config).map_err(invalid_data)?,
-            incoming: Vec::new(),
+            incoming,
             plaintext: BytesMut::new(),
             outgoing: Vec::new(),
             has_peer_closed: false,
             error: None,
         };
+        stream.process_incoming();
+        stream.check_error()?;
+        stream.flush().await?;
         while stream.connection.is_handshaking() {
             if stream.has_peer_closed {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -98,23 +111,26 @@ impl TlsStream {
 
     /// Reads from the socket once and processes the complete records.
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.socket.poll_read_ready(cx))?;
         if self.incoming.len() >= MAX_INCOMPLETE_BYTES {
             return Poll::Ready(Err(invalid_data("the TLS handshake message is too large")));
         }
+        ready!(self.socket.poll_read_ready(cx))?;
         self.incoming.reserve(READ_BYTES);
         let read = poll_read_buf(Pin::new(&mut self.socket), cx, &mut self.incoming);
-        if matches!(read, Poll::Ready(Ok(1..)))
-            && let Err(error) = self.process(None)
-        {
+        if matches!(read, Poll::Ready(Ok(1..))) {
+            self.process_incoming();
+        } else {
+            self.incoming.shrink_to_fit();
+        }
+        Poll::Ready(if ready!(read)? == 0 { Err(truncated()) } else { Ok(()) })
+    }
+
+    /// Processes the complete records, and starts to send the reply or the alert that they cause.
+    fn process_incoming(&mut self) {
+        if let Err(error) = self.process(None) {
             self.fail(error);
         }
         self.incoming.shrink_to_fit();
-        if ready!(read)? == 0 {
-            // An attacker could have truncated the data (RFC 8446 §6.1).
-            let message = "the client closed the connection without a TLS close_notify";
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, message)));
-        }
         // A reader must not wait for the socket to be writable, because it would replace the waker of a
         // writer in another task. The next flush sends the rest.
         if !self.outgoing.is_empty()
@@ -122,7 +138,6 @@ impl TlsStream {
         {
             self.outgoing = self.outgoing.split_off(written);
         }
-        Poll::Ready(Ok(()))
     }
 
     /// Passes the incoming records to rustls until it needs more, and then encrypts `output`.
@@ -181,6 +196,33 @@ impl TlsStream {
     }
 }
 
+/// Reads the `ClientHello` into `incoming`, and returns its key exchange groups.
+///
+/// An invalid or oversized message has no groups. The handshake then reports its fault.
+async fn read_offered_groups(
+    socket: &mut TcpStream,
+    incoming: &mut Vec<u8>,
+) -> io::Result<Vec<NamedGroup>> {
+    // The box keeps the acceptor out of the connection's task, which outlives the handshake.
+    let mut acceptor = Box::<Acceptor>::default();
+    while incoming.len() < MAX_INCOMPLETE_BYTES {
+        let start = incoming.len();
+        incoming.reserve_exact(CLIENT_HELLO_BYTES);
+        if socket.read_buf(incoming).await? == 0 {
+            return Err(truncated());
+        }
+        let mut unread = &incoming[start..];
+        while !unread.is_empty() {
+            let Ok(1..) = acceptor.read_tls(&mut unread) else { return Ok(Vec::new()) };
+            let Ok(accepted) = acceptor.accept() else { return Ok(Vec::new()) };
+            if let Some(accepted) = accepted {
+                return Ok(accepted.client_hello().named_groups().unwrap_or_default().to_vec());
+            }
+        }
+    }
+    Ok(Vec::new())
+}
+
 fn encode(mut record: EncodeTlsData<'_, ServerConnectionData>, outgoing: &mut Vec<u8>) {
     let start = outgoing.len();
     while let Err(EncodeError::InsufficientSize(size)) = record.encode(&mut outgoing[start..]) {
@@ -217,6 +259,12 @@ fn encrypt(
 /// Returns an upper bound on the size of the records for `len` bytes of data.
 const fn encrypted_len(len: usize) -> usize {
     len + len.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES
+}
+
+/// The error for input that an attacker could have truncated (RFC 8446 §6.1).
+fn truncated() -> io::Error {
+    let message = "the client closed the connection without a TLS close_notify";
+    io::Error::new(io::ErrorKind::UnexpectedEof, message)
 }
 
 fn invalid_data(error: impl Into<tower::BoxError>) -> io::Error {

@@ -1,32 +1,33 @@
 use futures_util::FutureExt as _;
 use rustls::version::{TLS12, TLS13};
 use rustls::{AlertDescription, ClientConfig, RootCertStore, SupportedProtocolVersion};
-use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsConnector;
 
 use super::*;
+use crate::listen::key_exchange::ServerConfigs;
 
 type Client = tokio_rustls::client::TlsStream<TcpStream>;
 
 const VERSIONS: [&SupportedProtocolVersion; 2] = [&TLS12, &TLS13];
 
 /// Returns the configurations of a server that offers `h2`, and of a client that trusts it.
-fn configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerConfig>, ClientConfig) {
+fn configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerConfigs>, ClientConfig) {
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let provider = Arc::new(tls_provider::ring());
-    let key = identity.signing_key.serialize_der().try_into().unwrap();
-    let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![identity.cert.der().clone()], key);
-    let mut server = server.unwrap();
-    server.alpn_protocols = vec![b"h2".to_vec()];
+    let server = ServerConfigs::new(tls_provider::ring(), |provider| {
+        let key = identity.signing_key.serialize_der().try_into().unwrap();
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(vec![identity.cert.der().clone()], key)?;
+        server.alpn_protocols = vec![b"h2".to_vec()];
+        Ok::<_, rustls::Error>(server)
+    });
     let mut roots = RootCertStore::empty();
     roots.add(identity.cert.der().clone()).unwrap();
+    let provider = Arc::new(tls_provider::ring());
     let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[version]);
-    (Arc::new(server), client.unwrap().with_root_certificates(roots).with_no_client_auth())
+    (Arc::new(server.unwrap()), client.unwrap().with_root_certificates(roots).with_no_client_auth())
 }
 
 async fn sockets() -> (TcpStream, TcpStream) {
@@ -36,12 +37,15 @@ async fn sockets() -> (TcpStream, TcpStream) {
 }
 
 async fn handshake(
-    (server, client): (Arc<ServerConfig>, ClientConfig),
+    (server, client): (Arc<ServerConfigs>, ClientConfig),
 ) -> (io::Result<TlsStream>, io::Result<Client>) {
     let (accepted, connected) = sockets().await;
     let name = "localhost".try_into().unwrap();
     let connector = TlsConnector::from(Arc::new(client));
-    tokio::join!(TlsStream::accept(accepted, server), connector.connect(name, connected))
+    tokio::join!(
+        TlsStream::accept(accepted, |groups| server.select(groups)),
+        connector.connect(name, connected)
+    )
 }
 
 async fn connect(version: &'static SupportedProtocolVersion) -> (TlsStream, Client) {
@@ -187,7 +191,9 @@ async fn handshake_message_in_too_many_records_is_rejected() {
     // A ClientHello of 60 KiB, in records of one byte.
     let message = [1, 0, 0xf0, 0].into_iter().chain([0; 20_000]);
     let records: Vec<_> = message.flat_map(|byte| [22, 3, 1, 0, 1, byte]).collect();
-    let (server, _) =
-        tokio::join!(TlsStream::accept(accepted, configs(&TLS13).0), client.write_all(&records));
+    let (server, _) = tokio::join!(
+        TlsStream::accept(accepted, |groups| configs(&TLS13).0.select(groups)),
+        client.write_all(&records)
+    );
     assert_eq!(server.err().unwrap().to_string(), "the TLS handshake message is too large");
 }
