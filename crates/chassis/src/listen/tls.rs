@@ -562,15 +562,19 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn handshake_uses_first_group_of_client_without_retry() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-        let files = TlsSettings {
+    fn settings_in(dir: &Path) -> TlsSettings {
+        let path = |name: &str| dir.join(name).to_str().unwrap().to_owned();
+        TlsSettings {
             certificate_file: path("certificate"),
             key_file: path("key"),
             ..TlsSettings::default()
-        };
+        }
+    }
+
+    #[tokio::test]
+    async fn handshake_uses_first_group_of_client_without_retry() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = settings_in(dir.path());
         let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         std::fs::write(&files.certificate_file, identity.cert.pem()).unwrap();
         std::fs::write(&files.key_file, identity.signing_key.serialize_pem()).unwrap();
@@ -615,12 +619,7 @@ mod tests {
     #[test]
     fn reload_applies_new_certificate_and_keeps_old_one_on_error() {
         let dir = tempfile::tempdir().unwrap();
-        let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-        let files = TlsSettings {
-            certificate_file: path("certificate"),
-            key_file: path("key"),
-            ..TlsSettings::default()
-        };
+        let files = settings_in(dir.path());
         let renew = || {
             let generated =
                 rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
