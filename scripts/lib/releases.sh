@@ -1,8 +1,10 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 # The released versions and their source. Sourced after scripts/lib.sh.
 
-declare -A release_commits=([0.1.0-preview]=013e6e4 [0.1.0]=e1be357e [0.2.0]=91b9006a [0.3.0]=ab7835bb)
-latest_release=0.3.0
+declare -A release_commits=(
+    [0.1.0-preview]=013e6e4 [0.1.0]=e1be357e [0.2.0]=91b9006a [0.3.0]=ab7835bb [0.4.0]=f305a4b4
+)
+latest_release=0.4.0
 
 # unpack_release VERSION|COMMIT: unpacks its source into the target directory once, and prints the path.
 unpack_release() {

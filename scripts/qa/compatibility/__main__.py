@@ -1,4 +1,4 @@
-"""Checks the programs on PATH against every release that is recorded in `released/`, and against newer fixtures."""
+"""Checks that the programs on PATH have the documented names of the latest release, and open the data of every one."""
 
 import argparse
 import sys
@@ -8,14 +8,15 @@ from qa import ROOT, namespaces
 from qa.compatibility import fixtures, record, surface, workloads
 
 RELEASED = Path(__file__).parent / "released"
+NAMES = Path(__file__).parent / "documented_names.txt"
 UNRELEASED = {service: ROOT / f"services/{service}/tests/fixtures/unreleased" for service in workloads.UNRELEASED}
 
 
-def check(release: Path) -> list[str]:
-    names = set((release / "names.txt").read_text(encoding="utf-8").splitlines())
-    failures = [f"released name is missing: {name}" for name in surface.missing(names, ROOT)]
-    print(f"{release.name}: {len(names)} names, {len(failures)} failures")
-    return failures + check_fixtures(release)
+def check_names() -> list[str]:
+    names = set(NAMES.read_text(encoding="utf-8").splitlines())
+    failures = [f"documented name is missing: {name}" for name in sorted(names - surface.current(ROOT))]
+    print(f"{len(names)} documented names, {len(failures)} failures")
+    return failures
 
 
 def check_fixtures(directory: Path) -> list[str]:
@@ -46,13 +47,14 @@ def main() -> int:
     namespaces.enter_if_available()
     if arguments.record:
         commit, checkout = arguments.record
-        record.release(RELEASED / commit, Path(checkout))
+        record.names(NAMES, Path(checkout))
+        record.release(RELEASED / commit)
         return 0
     if arguments.record_unreleased is not None:
         record.unreleased({service: UNRELEASED[service] for service in arguments.record_unreleased or UNRELEASED})
         return 0
-    failures = [failure for release in sorted(RELEASED.iterdir()) for failure in check(release)]
-    for directory in filter(Path.exists, UNRELEASED.values()):
+    failures = check_names()
+    for directory in [*sorted(RELEASED.iterdir()), *filter(Path.exists, UNRELEASED.values())]:
         failures += check_fixtures(directory)
     for failure in failures:
         print(failure, file=sys.stderr)

@@ -24,6 +24,8 @@ class Fixture:
     """The command that turns a backup into a data directory."""
     write: Read | None = None
     """A write that must succeed after the reads."""
+    is_incomplete: bool = False
+    """The backup lacks data, so its restore must fail unless the operator accepts that."""
 
     @staticmethod
     def load(path: Path) -> Fixture:
@@ -33,6 +35,7 @@ class Fixture:
             [Read(**read) for read in stored["reads"]],
             stored["restore"],
             stored["write"] and Read(**stored["write"]),
+            stored.get("is_incomplete", False),
         )
 
 

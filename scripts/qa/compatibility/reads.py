@@ -27,6 +27,10 @@ class Read:
     """The body, the arguments of that operation, or the Redis command."""
     expected: Any = None
     headers: dict[str, str] = field(default_factory=dict)
+    volatile: list[str] = field(default_factory=list)
+    """Further fields of the response that are not recorded."""
+    until: str = ""
+    """A text for which the read waits, because it appears in the body only some time after the start."""
 
     def __str__(self) -> str:
         return f"{self.method} {self.path}" + ("" if self.body is None else f" {self.body}")
@@ -50,7 +54,7 @@ def observe_http(read: Read) -> dict[str, Any]:
 
     def is_served() -> bool:
         responses.append(request(read.port, read.method, read.path, read.body, read.headers))
-        return responses[-1].status != 503
+        return responses[-1].status != 503 and read.until.encode() in responses[-1].body
 
     wait_until(f"{read.path} is available", is_served)
     response = responses[-1]

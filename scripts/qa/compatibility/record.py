@@ -1,4 +1,4 @@
-"""Records the public names and the fixtures of a release. A recorded release never changes."""
+"""Records the documented names and the fixtures of a release. A recorded fixture never changes."""
 
 import json
 import os
@@ -18,11 +18,13 @@ from qa.compatibility.workloads.common import Workload
 VOLATILE = {"header", "oldest_age_seconds", "oldest_unacked_seconds", "placement", "position", "remaining_seconds"}
 
 
-def release(destination: Path, checkout: Path) -> None:
+def names(destination: Path, checkout: Path) -> None:
+    destination.write_text("\n".join(sorted(surface.current(checkout))) + "\n", encoding="utf-8")
+
+
+def release(destination: Path) -> None:
     hide_boot_id()
     destination.mkdir()
-    names = sorted(surface.current(checkout))
-    (destination / "names.txt").write_text("\n".join(names) + "\n", encoding="utf-8")
     for workload in workloads.ALL:
         run(workload, destination)
 
@@ -64,7 +66,7 @@ def pack(directory: Path, files: list[str], archive: Path) -> None:
 def save(fixture: Fixture, archive: Path, manifest: Path) -> None:
     with opened(fixture, archive):
         for read in fixture.reads:
-            read.expected = without_volatile_fields(observe(read))
+            read.expected = without_fields(observe(read), VOLATILE.union(read.volatile))
             status = read.expected.get("status", 0)
             if status >= 300 and status not in REJECTIONS:
                 raise RuntimeError(f"{read} failed: {read.expected}")
@@ -76,11 +78,11 @@ def save(fixture: Fixture, archive: Path, manifest: Path) -> None:
     manifest.write_text(json.dumps(asdict(fixture), separators=(",", ":")) + "\n", encoding="utf-8")
 
 
-def without_volatile_fields(value: Any) -> Any:
+def without_fields(value: Any, names: set[str]) -> Any:
     if isinstance(value, list):
-        return [without_volatile_fields(item) for item in value]
+        return [without_fields(item, names) for item in value]
     if isinstance(value, dict):
-        return {key: without_volatile_fields(item) for key, item in value.items() if key not in VOLATILE}
+        return {key: without_fields(item, names) for key, item in value.items() if key not in names}
     return value
 
 

@@ -1,4 +1,4 @@
-"""The public names of a build, one per line, in a form that can be compared between builds."""
+"""The documented names of a build, one per line, in a form that can be compared between builds."""
 
 import re
 import subprocess
@@ -20,7 +20,7 @@ def current(root: Path) -> set[str]:
     for metric in rust_source.metrics(root):
         names.add(f"metric {metric.name} {metric.kind}")
         names.update(f"label {metric.name} {label}" for label in metric.labels)
-    names.update(f"script {path.name}" for path in (root / "scripts").iterdir() if path.is_file())
+    names.update(f"script {name}" for name in documented_scripts(root))
     programs = ["quartet", *(f"quartet-{service}" for service in SERVICES)]
     for command, text in help_text.all_commands(programs).items():
         names.update(command_names(command, text))
@@ -33,14 +33,13 @@ def current(root: Path) -> set[str]:
     return names
 
 
-def missing(released: set[str], root: Path) -> list[str]:
-    """Returns the released names that this build lacks. A hidden alias of a command counts."""
-    names = current(root)
-    for name in released - names:
-        kind, _, command = name.partition(" ")
-        if kind == "command" and (text := help_text.help_of(command.split())):
-            names.update(command_names(command, text))
-    return sorted(released - names)
+def documented_scripts(root: Path) -> Iterator[str]:
+    """Yields the scripts that the README and the manual show. The design notes are not for users."""
+    pages = [page for page in (root / "docs").rglob("*.md") if not page.is_relative_to(root / "docs/design")]
+    text = "".join(page.read_text(encoding="utf-8") for page in [root / "README.md", *pages])
+    for name in set(re.findall(r"\bscripts/([\w-]+)", text)):
+        if (root / "scripts" / name).is_file():
+            yield name
 
 
 def command_names(command: str, text: str) -> list[str]:

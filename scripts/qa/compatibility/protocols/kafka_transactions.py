@@ -5,11 +5,21 @@ from dataclasses import dataclass, field
 
 from qa.compatibility.protocols import kafka
 from qa.compatibility.protocols.kafka import Api, Partition
-from qa.compatibility.protocols.kafka_encoding import TRANSACTIONAL, Record, encode_batch, int16, int32, int64, string
+from qa.compatibility.protocols.kafka_encoding import (
+    TRANSACTIONAL,
+    Record,
+    compact_string,
+    encode_batch,
+    int16,
+    int32,
+    int64,
+    string,
+)
 from qa.servers import wait_until
 
 # The longest timeout that the broker permits.
 TRANSACTION_TIMEOUT_MS = 900_000
+NO_TAGS = b"\0"
 REPLACEMENT = Record("key", "replacement", timestamp=0)
 
 
@@ -59,6 +69,17 @@ class TransactionalProducer:
 
     def commit(self) -> None:
         self.call_coordinator(Api.END_TXN, b"\1")
+
+    def commit_and_end_epoch(self) -> None:
+        """Commits with version 2 of the protocol, in which the coordinator stores the producer's next epoch."""
+        port = kafka.coordinator_port(self.port, self.transactional_id, kafka.CoordinatorType.TRANSACTION)
+        fields = compact_string(self.transactional_id) + int64(self.producer_id) + int16(self.epoch) + b"\1"
+        response = kafka.call(port, Api.END_EPOCH, NO_TAGS + fields + NO_TAGS)
+        _tags = response.int8()
+        _throttle_ms = response.int32()
+        kafka.check_error(response)
+        if (response.int64(), response.int16()) != (self.producer_id, self.epoch + 1):
+            raise RuntimeError("the coordinator did not return the next epoch")
 
     def abort(self) -> None:
         self.call_coordinator(Api.END_TXN, b"\0")

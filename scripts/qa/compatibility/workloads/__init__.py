@@ -3,17 +3,23 @@
 from qa.compatibility.workloads import (
     amqp,
     broker,
+    broker_archives,
     broker_limits,
+    broker_outbox,
     captures,
     consul,
     coordinator,
     gateway,
+    init,
     kafka,
     kafka_batches,
     partial_snapshots,
+    queued_calls,
     redis,
     redis_elements,
     replica,
+    replica_members,
+    sites,
 )
 from qa.compatibility.workloads.common import Workload
 
@@ -35,6 +41,15 @@ ALL = (
     kafka_batches.cluster,
     amqp.cluster,
     captures.cluster,
+    broker_outbox.cluster,
+    broker_archives.cursor_patches,
+    broker_archives.omitted_group,
+    broker_archives.truncated_group,
+    replica_members.large_value,
+    replica_members.added_member,
+    sites.stored,
+    queued_calls.pending,
+    init.cluster_files,
 )
 
 UNRELEASED: dict[str, tuple[Workload, ...]] = {"broker": (), "replica": ()}

@@ -1,5 +1,6 @@
 """Clusters, backups and recoveries that the workloads share."""
 
+import hashlib
 import subprocess
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -29,6 +30,27 @@ def raft_cluster(service: str, settings: str = "") -> list[Node]:
     return [replace(node, settings=settings) for node in nodes]
 
 
+def run(command: list[str], directory: Path) -> bytes:
+    """Runs a program that must succeed, and returns its output."""
+    return subprocess.run(command, cwd=directory, env=environment(), check=True, capture_output=True).stdout
+
+
+def write_secret(path: Path, text: str) -> None:
+    path.touch(0o600)
+    path.write_text(text)
+
+
+def write_tokens(directory: Path, *roles: str) -> None:
+    """Writes `tokens.toml`. Each token has one role, which is also its name and its text."""
+    digests = {role: hashlib.sha256(role.encode()).hexdigest() for role in roles}
+    tokens = [f'[[token]]\nname = "{role}"\nsha256 = "{digests[role]}"\nroles = ["{role}"]\n' for role in roles]
+    write_secret(directory / "tokens.toml", "".join(tokens))
+
+
+def bearer(role: str) -> dict[str, str]:
+    return {"authorization": f"Bearer {role}"}
+
+
 def names(nodes: list[Node]) -> list[str]:
     return [node.name for node in nodes]
 
@@ -55,7 +77,7 @@ def backup(cluster: Fixture, settings: str = "") -> Archived:
 def restored(cluster: Fixture, directory: Path, write: Callable[[], None], settings: str = "") -> Archived:
     """Restores the saved backup and writes to it, which leaves a gap in its revisions or offsets."""
     fixture, _ = backup(cluster, settings)
-    subprocess.run(fixture.restore, cwd=directory, env=environment(), check=True, capture_output=True)
+    run(fixture.restore, directory)
     with running(fixture.nodes, directory):
         write()
     return replace(fixture, restore=[]), names(fixture.nodes)

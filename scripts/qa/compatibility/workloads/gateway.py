@@ -1,19 +1,18 @@
 """Routes and methods in the gateway's cache and in the coordinator."""
 
-import hashlib
 from pathlib import Path
 from typing import Any
 
 from qa.compatibility.fixtures import Fixture
 from qa.compatibility.reads import Read
-from qa.compatibility.workloads.common import PORT, Recorded, gets
+from qa.compatibility.workloads.common import PORT, Recorded, bearer, gets, write_tokens
 from qa.servers import Node, running, succeed, wait_until
 
 COORDINATOR = Node("coordinator", "coordinator-1", PORT + 2)
 COORDINATOR_SETTINGS = f'[coordinator]\nendpoints = ["http://127.0.0.1:{COORDINATOR.port}"]\n'
 UNUSED_URL = "http://127.0.0.1:29699"
-TOKEN = "fixture"
-ADMIN = {"authorization": f"Bearer {TOKEN}"}
+ADMIN = bearer("admin")
+SEALING_KEY = "U2VhbGluZyBrZXkgb2YgdGhlIGZpeHR1cmVzLg=="
 
 # The settings of each route, by its name, which is also its path prefix.
 ROUTES: dict[str, dict[str, Any]] = {
@@ -64,8 +63,7 @@ def cache(directory: Path) -> Recorded:
 
 def protected_routes(directory: Path) -> Recorded:
     """The routes must reject an anonymous client, whether they come from the cache or from the coordinator."""
-    digest = hashlib.sha256(TOKEN.encode()).hexdigest()
-    (directory / "tokens.toml").write_text(f'[[token]]\nname = "ops"\nsha256 = "{digest}"\nroles = ["admin"]\n')
+    write_tokens(directory, "admin")
     node = Node("gateway", "gateway-1", PORT, COORDINATOR_SETTINGS + '[auth]\ntokens_file = "tokens.toml"\n')
     with running([COORDINATOR, node], directory):
         for name, settings in ROUTES.items():

@@ -30,6 +30,7 @@ BATCHES = kafka.Partition("batches", 0)
 CLEANED = kafka.Partition("cleaned", 0)
 ENDED = kafka.Partition("ended", 0)
 OPEN = {phase: kafka.Partition(f"open-{phase}", 0) for phase in PHASES}
+NEXT_EPOCH = {phase: kafka.Partition(f"next-epoch-{phase}", 0) for phase in PHASES}
 SETTINGS: dict[str, dict[str, str]] = {
     BATCHES.topic: {"compression.type": "gzip", "retention.bytes": "1000000", "max.message.bytes": "500000"},
     # The cleaner must have nothing left to remove in any year in which the fixture is opened.
@@ -40,7 +41,7 @@ SETTINGS: dict[str, dict[str, str]] = {
         "segment.ms": "100",
     },
     ENDED.topic: {},
-} | {partition.topic: {} for partition in OPEN.values()}
+} | {partition.topic: {} for partition in (*OPEN.values(), *NEXT_EPOCH.values())}
 # The catalog, the partitions, a shard of the groups and a shard of the transactions.
 RAFT_GROUPS = 1 + len(SETTINGS) + 2
 
@@ -51,6 +52,7 @@ def write(phase: str) -> None:
     succeed(PORT, "POST", f"/v1/topics/{BATCHES.topic}/messages", b"compressed by the broker " * 20, TEXT)
     write_cleaned(phase)
     write_transactions(phase)
+    write_with_next_epoch(phase)
     member = until_served(lambda: kafka_consumer_protocol.join(KAFKA, f"consumers-{phase}", BATCHES.topic))
     kafka_consumer_protocol.commit(member, BATCHES, 1)
 
@@ -83,6 +85,13 @@ def write_transactions(phase: str) -> None:
     begin(OPEN[phase], "open", offset=3)
 
 
+def write_with_next_epoch(phase: str) -> None:
+    """Leaves a transactional ID record of version 2."""
+    producer = until_served(lambda: TransactionalProducer.start(KAFKA, f"next-epoch-{phase}"))
+    until_served(lambda: producer.produce(NEXT_EPOCH[phase], [Record(phase, "committed", TIMESTAMP)]))
+    until_served(producer.commit_and_end_epoch)
+
+
 def reads() -> list[Read]:
     listed = [read("fetch", partition) for partition in (BATCHES, CLEANED, ENDED, *OPEN.values())]
     listed += [read("fetch-committed", partition) for partition in (ENDED, *OPEN.values())]
@@ -95,6 +104,7 @@ def reads() -> list[Read]:
         listed.append(read("group-type", BATCHES, group=f"consumers-{phase}"))
         listed.append(read("committed", BATCHES, group=f"consumers-{phase}"))
         listed.append(read("replace-producer", OPEN[phase], transactional_id=f"producer-{phase}"))
+        listed.append(read("replace-producer", NEXT_EPOCH[phase], transactional_id=f"next-epoch-{phase}"))
         listed.append(read("committed", BATCHES, group=f"processors-{phase}"))
     return listed
 

@@ -1,6 +1,5 @@
 """Keys in a replica group and in a sharded store."""
 
-import subprocess
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,9 +17,10 @@ from qa.compatibility.workloads.common import (
     names,
     recovered,
     restored,
+    run,
     save_backup,
 )
-from qa.servers import Node, environment, request, running, succeed, wait_until
+from qa.servers import Node, request, running, succeed, wait_until
 
 
 def members(nodes: list[Node]) -> str:
@@ -91,7 +91,7 @@ def sharded(directory: Path) -> Recorded:
             wait_until("the slots have moved", lambda: has_moved(PORT) and has_moved(PORT + 2))
             overwrite()
         snapshot = ["quartet", "replica", "snapshot", "backup", "--endpoint", f"http://127.0.0.1:{PORT}"]
-        subprocess.run(snapshot, cwd=directory, env=environment(), check=True, capture_output=True)
+        run(snapshot, directory)
     fixture = Fixture(nodes, reads(), write=PUT_KEY)
     yield "replica-slots", (fixture, names(nodes))
     # The restore creates a directory for each group, and the nodes have the names of their groups.
