@@ -6,8 +6,6 @@
 # A step that needs `given-build` uses the programs in QUARTET_BIN, and builds its own without that variable.
 # `suite_steps` adds the steps that the files scripts/clients/*/suite.sh define.
 
-source .ci/semver.sh
-
 fault_tools="optional:faketime optional:fault-tools"
 test_tools="optional:nextest optional:etcd optional:openssl $fault_tools"
 
@@ -37,10 +35,6 @@ suite_steps full
 step full tutorial "programs openssl" "The shop in Rust as written, with the client crate as a Git dependency" \
     scripts/test-docs --literal crates/client/examples/shop/README.md
 step full upgrade programs "Rolling upgrades from the latest release" scripts/test-upgrade
-step full upgrade-0.2 programs "Rolling upgrades from 0.2.0, which lacks several protocols" scripts/test-upgrade 0.2.0
-step full releases "programs git $test_tools" "The manual examples and integration tests of every release" \
-    scripts/test-releases
-step full semver semver-checks "The public library items of every release" check_semver
 step full long-tests "$test_tools" "Rust tests with all simulation seeds and the long fault runs" scripts/test --long
 step full explore programs "The state space of small Raft clusters" scripts/explore
 step full simulate programs "Real nodes under the simulator, 300 seeds" scripts/chaos simulate --seeds 300

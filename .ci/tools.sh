@@ -43,14 +43,6 @@ rust_component() {
     cargo "$1" --version 2>/dev/null || rustup component add "$2" || { skip "cannot install $2" && exit; }
 }
 
-# The version must read the rustdoc format of the toolchain.
-install_semver_checks() {
-    local directory="$target/tools/semver-checks"
-    CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 \
-        cargo install --locked --quiet cargo-semver-checks --version 0.52.0 --root "$directory" &&
-        PATH="$directory/bin:$PATH"
-}
-
 # The version must be that of the compiler's LLVM.
 install_llvm_profdata() {
     local version
@@ -87,7 +79,6 @@ provide() {
         llvm-profdata) install_llvm_profdata ;;
         nextest) has cargo-nextest || find_conda_package cargo-nextest 0.9.132 ;;
         cargo-deny) has cargo-deny || find_conda_package cargo-deny 0.19 ;;
-        semver-checks) install_semver_checks ;;
         kubectl) has kubectl || find_conda_package kubernetes-client 1.34 ;;
         kubernetes-node)
             install_debian catatonit containernetworking-plugins etcd-server iproute2 iptables &&

@@ -14,7 +14,6 @@ GENERATED_DIRECTORIES = ("__pycache__", "node_modules", "target")
 NOT_CURRENT = (
     "scripts/qa/compatibility/released/",
     "scripts/qa/examples/released_links.txt",
-    "scripts/qa/released_manuals/",
     "scripts/qa/test_manual_",
 )
 

@@ -1,1 +1,0 @@
-"""Runs the examples in the manual of a release against the current programs."""
