@@ -31,9 +31,11 @@ fn epoch_at(time_ms: u64) -> i32 {
 }
 
 fn first_epoch(topic: &TopicHandle) -> i32 {
-    // A restore keeps the creation time, but numbers the partitions' groups from its own time.
-    let restored_ms = topic.partitions[0].id().0;
-    epoch_at(topic.entry.created_ms.max(restored_ms))
+    // A restore keeps the creation time, but numbers later groups from its own time. Only those have
+    // an epoch, because the terms of the restored partitions are out of range.
+    let created_ms = topic.entry.created_ms;
+    let mut groups = topic.partitions.iter().map(|partition| partition.id().0);
+    epoch_at(groups.find(|group| *group > created_ms).unwrap_or(created_ms))
 }
 
 /// Returns `None` after a forced recovery, which raises the term beyond the range of an epoch.

@@ -32,9 +32,10 @@ pub(super) struct SplitRequest {
 /// The `webhook-id` of a message, for the subscription that was created at `created_ms`.
 ///
 /// It is a digest of replicated, immutable data, so every leader computes the same id for every
-/// delivery. The group, subscription and offset make it unique within a cluster, also after a
-/// restore or forced recovery. The creation time and the content, which normally includes a random
-/// `traceparent`, distinguish clusters. It has no dots, which separate the signed parts.
+/// delivery. The group, subscription and offset make it unique within a cluster. A restore or forced
+/// recovery keeps all three for a stored message, and skips the offsets of the lost ones. The
+/// creation time and the content, which normally includes a random `traceparent`, distinguish
+/// clusters. It has no dots, which separate the signed parts.
 pub(super) fn id(created_ms: Millis, message: &PulledMessage) -> String {
     let Record { envelope, body } = &message.record;
     let mut digest = Sha256::new();

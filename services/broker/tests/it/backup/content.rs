@@ -96,6 +96,25 @@ async fn version_1_fixture_is_restored() {
     restored.stop().await;
 }
 
+#[tokio::test]
+async fn message_keeps_its_webhook_id_through_two_restores() {
+    let endpoint = Endpoint::start(&[], OK).await;
+    let mut broker = Broker::start().await;
+    broker.put("/v1/topics/t", json!({})).await;
+    broker.put("/v1/topics/t/subscriptions/push", json!({ "push": { "url": endpoint.url } })).await;
+    post(&broker, "/v1/topics/t/messages", &[], "payment").await;
+    let original = endpoint.calls(1).await[0].header("webhook-id").to_owned();
+    for _ in 0..2 {
+        let backup = download(&broker).await;
+        broker.stop().await;
+        let calls = endpoint.count() + 1;
+        broker = start_restored(&backup).await;
+        broker.post("/v1/topics/t/subscriptions/push/seek", json!({ "to": "earliest" })).await;
+        assert_eq!(endpoint.calls(calls).await[calls - 1].header("webhook-id"), original);
+    }
+    broker.stop().await;
+}
+
 /// Ids that a broker assigns to the same requests after a backup.
 struct History {
     job: Vec<Value>,

@@ -33,7 +33,7 @@ struct Origin {
 }
 
 impl Origin {
-    /// Parses the note, because a restore changes the group ids by which a queue knows its sources.
+    /// Parses the note, because the group id of a source is outdated after a restore by release 0.4.0.
     fn of(record: &Record) -> Result<Self, LogError> {
         let parse = |note: &DeadLetterNote| {
             let Ok(RedriveTo::Subscription { topic, name }) = note.source.parse() else {
