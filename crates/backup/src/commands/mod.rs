@@ -7,12 +7,14 @@ pub(crate) mod restore;
 pub(crate) mod undo;
 pub(crate) mod verify;
 
+use std::sync::Arc;
+
 use anyhow::Result;
 use cli::companion::SharedArgs;
 use cli::output::Output;
 
 use crate::repository::Repository;
-use crate::storage::Location;
+use crate::storage::{Location, Retrying};
 
 /// The options of every command that works on an existing archive.
 #[derive(Debug, clap::Args)]
@@ -29,6 +31,12 @@ pub(crate) struct ArchiveArgs {
 impl ArchiveArgs {
     pub(crate) async fn open(&self, shared: &SharedArgs) -> Result<Repository> {
         Ok(Repository::new(self.from.open(shared.ca_file()).await?))
+    }
+
+    /// Like [`Self::open`], and the reads outlast an outage of the storage.
+    pub(crate) async fn open_for_restore(&self, shared: &SharedArgs) -> Result<Repository> {
+        let storage = self.from.open(shared.ca_file()).await?;
+        Ok(Repository::new(Arc::new(Retrying::new(storage))))
     }
 
     pub(crate) fn output(&self, shared: &SharedArgs) -> Output {

@@ -6,6 +6,7 @@ mod directory;
 mod location;
 #[cfg(test)]
 pub(crate) mod memory;
+mod retrying;
 mod s3;
 mod s3_http;
 mod s3_signing;
@@ -20,6 +21,7 @@ use bytes::Bytes;
 
 pub(crate) use directory::Directory;
 pub(crate) use location::Location;
+pub(crate) use retrying::Retrying;
 
 /// The outcome of a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +76,44 @@ pub(crate) trait Storage: fmt::Display + Send + Sync {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Misconfigured(pub(crate) String);
+
+/// A failure of S3 that can end by itself.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+struct Unavailable {
+    outage: Outage,
+    text: String,
+}
+
+/// The kind of a failure that can end by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outage {
+    /// The storage has responded with a temporary error.
+    Overloaded,
+    /// No complete response has arrived.
+    Unreachable,
+}
+
+impl Outage {
+    /// Returns `None` if a retry would fail in the same way.
+    fn of(error: &anyhow::Error) -> Option<Self> {
+        if let Some(unavailable) = error.downcast_ref::<Unavailable>() {
+            return Some(unavailable.outage);
+        }
+        // A directory can be on a network file system.
+        match error.downcast_ref::<io::Error>()?.kind() {
+            ErrorKind::TimedOut
+            | ErrorKind::StaleNetworkFileHandle
+            | ErrorKind::NotConnected
+            | ErrorKind::ConnectionAborted
+            | ErrorKind::ConnectionReset
+            | ErrorKind::HostUnreachable
+            | ErrorKind::NetworkDown
+            | ErrorKind::NetworkUnreachable => Some(Self::Unreachable),
+            _ => None,
+        }
+    }
+}
 
 /// Returns true if a write has failed because the disk is full, or a quota is exhausted.
 pub(crate) fn is_full(error: &anyhow::Error) -> bool {

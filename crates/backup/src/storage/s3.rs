@@ -17,18 +17,21 @@ use bytes::Bytes;
 use client::TlsConfig;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::path::Path;
 use object_store::{
-    BackoffConfig, Error, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
+    BackoffConfig, Error, GetOptions, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
+    RetryError,
 };
 
 use super::s3_http::Connector;
 use super::s3_signing::Sha256Signing;
-use super::{Creation, FileEntry, Misconfigured, Storage};
+use super::{Creation, FileEntry, Misconfigured, Outage, Storage, Unavailable};
 
 /// The time for which one request is retried. It is short, because the archiver must return to the
-/// service before its pin on the log expires.
+/// service before its pin on the log expires. A restore adds [`Retrying`](super::Retrying).
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_RETRIES: usize = 10;
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The error codes and the status with which servers report that a bucket is full.
 const FULL_SIGNS: [&str; 3] = ["QuotaExceeded", "StorageFull", "507 Insufficient Storage"];
@@ -55,7 +58,7 @@ impl S3 {
         let trust = trust.context("cannot load the CA certificates for S3")?.unwrap_or_default();
         let setting = if bundle.is_some() { "AWS_CA_BUNDLE" } else { "--ca-file" };
         crate::credentials::FILES.watch_tls(setting, &trust);
-        Self::build(AmazonS3Builder::from_env(), bucket, prefix, &trust).await
+        Self::build(AmazonS3Builder::from_env(), bucket, prefix, &trust, MAX_RETRIES).await
     }
 
     async fn build(
@@ -63,6 +66,7 @@ impl S3 {
         bucket: &str,
         prefix: &str,
         trust: &TlsConfig,
+        max_retries: usize,
     ) -> Result<Self> {
         // Object Lock requires a checksum. This one costs nothing, because the signature needs it too.
         if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
@@ -72,7 +76,7 @@ impl S3 {
         let backoff = BackoffConfig { max_backoff: MAX_RETRY_DELAY, ..BackoffConfig::default() };
         let client = builder
             .with_bucket_name(bucket)
-            .with_retry(RetryConfig { backoff, max_retries: 10, retry_timeout: RETRY_TIMEOUT })
+            .with_retry(RetryConfig { backoff, max_retries, retry_timeout: RETRY_TIMEOUT })
             .with_http_connector(Connector::new(trust).await?)
             .with_crypto_provider(Arc::new(Sha256Signing))
             .build()
@@ -99,9 +103,42 @@ impl S3 {
                 "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the bucket's policy"
             }
             Error::NotFound { .. } => "check that the bucket exists",
-            _ => return anyhow::Error::msg(text),
+            _ => {
+                return match outage(error) {
+                    Some(outage) => Unavailable { outage, text }.into(),
+                    None => anyhow::Error::msg(text),
+                };
+            }
         };
         Misconfigured(format!("{text}; {remedy}")).into()
+    }
+
+    /// Reads an object, and resumes a broken response for as long as each one makes progress.
+    /// `object_store` does that only within [`RETRY_TIMEOUT`] of the first request.
+    async fn download(&self, key: &Path) -> Result<Bytes, Error> {
+        let mut response = self.client.get(key).await?;
+        let etag = response.meta.e_tag.clone();
+        let size = response.meta.size;
+        let mut content = Vec::new();
+        loop {
+            let start = content.len();
+            let mut body = response.into_stream();
+            let error = loop {
+                match body.next().await {
+                    Some(Ok(bytes)) => content.extend_from_slice(&bytes),
+                    Some(Err(error)) => break error,
+                    None => return Ok(content.into()),
+                }
+            };
+            if content.len() == start || etag.is_none() {
+                return Err(error);
+            }
+            let rest = Some(content.len() as u64..size);
+            let options = GetOptions::new().with_if_match(etag.clone()).with_range(rest);
+            // If the object was replaced, or the server has no ranges, the caller can start again.
+            let Ok(resumed) = self.client.get_opts(key, options).await else { return Err(error) };
+            response = resumed;
+        }
     }
 
     fn deletion_failure(&self, folder: &str, error: &Error) -> anyhow::Error {
@@ -122,6 +159,27 @@ impl S3 {
     }
 }
 
+/// Classifies a failed request. Returns `None` if a retry would fail in the same way.
+fn outage(error: &Error) -> Option<Outage> {
+    let Error::Generic { source, .. } = error else { return None };
+    let first: &(dyn std::error::Error + 'static) = source.as_ref();
+    let causes = || std::iter::successors(Some(first), |cause| cause.source());
+    if let Some(transport) = causes().find_map(|cause| cause.downcast_ref::<HttpError>()) {
+        let is_invalid = transport.kind() == HttpErrorKind::InvalidRequest;
+        return (!is_invalid).then_some(Outage::Unreachable);
+    }
+    let Some(rejection) = causes().find_map(|cause| cause.downcast_ref::<RetryError>()) else {
+        // The response was malformed, such as a truncated listing.
+        return Some(Outage::Unreachable);
+    };
+    let is_temporary = match rejection.status()?.as_u16() {
+        400 => rejection.body().is_some_and(|body| body.contains("<Code>RequestTimeout</Code>")),
+        501 => false,
+        status => matches!(status, 408 | 429 | 500..),
+    };
+    is_temporary.then_some(Outage::Overloaded)
+}
+
 #[async_trait]
 impl Storage for S3 {
     async fn create(&self, path: &str, content: Bytes) -> Result<Creation> {
@@ -138,8 +196,7 @@ impl Storage for S3 {
     }
 
     async fn read(&self, path: &str) -> Result<Option<Bytes>> {
-        let download = async { self.client.get(&self.key(path)).await?.bytes().await };
-        match download.await {
+        match self.download(&self.key(path)).await {
             Ok(content) => Ok(Some(content)),
             Err(Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(self.failure("read", path, &error)),
@@ -199,6 +256,7 @@ mod tests {
     use hyper::service::service_fn;
     use hyper_util::rt::TokioIo;
     use mutex::Mutex;
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -206,12 +264,21 @@ mod tests {
 
     /// Returns a bucket on loopback. Its keys keep the client away from any metadata service.
     async fn bucket() -> (S3, TcpListener) {
+        bucket_with(MAX_RETRIES).await
+    }
+
+    /// Returns a bucket whose client acts as it does after its retries are exhausted.
+    async fn bucket_without_retries() -> (S3, TcpListener) {
+        bucket_with(0).await
+    }
+
+    async fn bucket_with(max_retries: usize) -> (S3, TcpListener) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let builder = AmazonS3Builder::new()
             .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
             .with_access_key_id("key")
             .with_secret_access_key("secret");
-        (S3::build(builder, "b", "p", &TlsConfig::default()).await.unwrap(), listener)
+        (S3::build(builder, "b", "p", &TlsConfig::default(), max_retries).await.unwrap(), listener)
     }
 
     /// Serves one request, and returns its head.
@@ -262,6 +329,52 @@ mod tests {
             let (deleted, _) = tokio::join!(s3.delete("a", vec!["b".into()]), response);
             assert!(is_protected(&deleted.unwrap_err()), "{status}");
         }
+    }
+
+    #[tokio::test]
+    async fn only_temporary_failures_are_outages() {
+        const TIMEOUT: &str = "<Error><Code>RequestTimeout</Code></Error>";
+        let (s3, server) = bucket_without_retries().await;
+        let overloaded = Some(Outage::Overloaded);
+        for (status, body, expected) in [
+            (503, "<Error><Code>SlowDown</Code></Error>", overloaded),
+            (429, "", overloaded),
+            (400, TIMEOUT, overloaded),
+            (200, "<ListBucketResult><Conte", Some(Outage::Unreachable)),
+            (400, "<Error><Code>ExpiredToken</Code></Error>", None),
+            (301, "", None),
+            (403, "", None),
+            (404, "<Error><Code>NoSuchBucket</Code></Error>", None),
+        ] {
+            let (listed, _) = tokio::join!(s3.files("a"), respond(&server, status, body));
+            assert_eq!(Outage::of(&listed.unwrap_err()), expected, "{status} {body}");
+        }
+        let hang_up = async { drop(server.accept().await.unwrap()) };
+        let (read, ()) = tokio::join!(s3.read("a"), hang_up);
+        assert_eq!(Outage::of(&read.unwrap_err()), Some(Outage::Unreachable));
+    }
+
+    #[tokio::test]
+    async fn broken_download_continues_at_its_offset() {
+        let (s3, server) = bucket_without_retries().await;
+        let serve = async {
+            for (range, head, body) in [
+                ("", "200 OK\r\ncontent-length: 6", "ab"),
+                ("bytes=2-5", "206 OK\r\ncontent-length: 4\r\ncontent-range: bytes 2-5/6", "cd"),
+                ("bytes=4-5", "206 OK\r\ncontent-length: 2\r\ncontent-range: bytes 4-5/6", "ef"),
+            ] {
+                let mut stream = BufReader::new(server.accept().await.unwrap().0);
+                let mut request = String::new();
+                while !request.ends_with("\r\n\r\n") {
+                    assert_ne!(stream.read_line(&mut request).await.unwrap(), 0);
+                }
+                assert!(request.contains(range), "{request}");
+                let response = format!("HTTP/1.1 {head}\r\netag: \"1\"\r\n\r\n{body}");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        };
+        let download = async { assert_eq!(s3.read("a").await.unwrap().unwrap(), "abcdef") };
+        tokio::join!(download, serve);
     }
 
     #[tokio::test]
