@@ -76,7 +76,7 @@ pub enum Item {
         /// The number of extracted messages before the position.
         consumed: u64,
     },
-    /// A description of something that the extract lacks.
+    /// A description of a difference that every restore has, such as new delivery counts.
     Warning(String),
     /// The last item.
     End {
@@ -88,6 +88,8 @@ pub enum Item {
     /// This item is internal to Quartet.
     #[doc(hidden)]
     Detail(Detail),
+    /// A description of archived state that the extract lacks. The operator must accept it.
+    Omission(String),
 }
 
 /// A consumer whose position the broker stores.
@@ -174,7 +176,8 @@ pub enum MessageImport {
         /// The messages.
         data: Bytes,
     },
-    /// Sends to a queue.
+    /// Sends to a queue. Without data, it sends a placeholder that no consumer receives, for a purge
+    /// that must count a message.
     Queue {
         /// The start of each message's deduplication ID, which ends with its archived ID.
         dedup_prefix: String,

@@ -24,6 +24,7 @@
 //! # Invariants
 //!
 //! - A file is checked before any of its bytes reach a service.
+//! - A command that omits something fails, unless `--allow-incomplete` accepts that.
 //! - Manifests, chunks and batches are written once and never changed.
 //! - No step needs memory in proportion to the service's data, apart from the list of its chunks.
 
@@ -100,12 +101,15 @@ enum Command {
     Restore(commands::restore::RestoreArgs),
     /// Restore one topic, queue or key prefix into a live cluster.
     ///
-    /// Overwrites and deletes nothing unless --if-exists or --delete-extra says so. Messages get new
-    /// offsets and IDs. Needs the service's program next to this one or on PATH.
+    /// Overwrites and deletes nothing unless --if-exists or --delete-extra says so. Writes nothing if it
+    /// would have to omit a binding, a setting or the position of a consumer, unless --allow-incomplete
+    /// says so. Messages get new offsets and IDs. Needs the service's program next to this one or on PATH.
     ///
     /// Example: quartet backup restore-into --from archive --until "5 minutes ago" --queue jobs --dry-run
     RestoreInto(partial::RestoreIntoArgs),
     /// Restore to a temporary directory, and check every file of the archive.
+    ///
+    /// Fails if a file is missing or damaged, or if the restored point lacks data of a group.
     Verify(verify::VerifyArgs),
     /// Remove old sets and the remains of crashes, as `run` does regularly.
     Prune(prune::PruneArgs),

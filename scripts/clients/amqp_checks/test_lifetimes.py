@@ -150,7 +150,7 @@ class Restore(fixture.ClusterTest):
         (wal,) = self.servers.directory.rglob("wal")
         shutil.rmtree(wal.parent)
         command = [launcher.find_program("broker"), "restore", "--from", backup, "--data-dir", wal.parent]
-        subprocess.run(command, check=True, capture_output=True)
+        subprocess.run([*command, "--suspend=none"], check=True, capture_output=True)
         self.servers.restart(0)
         self.await_deletion("consumed")
         wait_until("only the permanent queue is left", lambda: queue_names(self.servers) == {"jobs@host"})

@@ -79,6 +79,7 @@ class Archive:
         # The other replica nodes start empty, and copy the data of the first.
         for node in cluster.nodes if service == "coordinator" else cluster.nodes[:1]:
             options = ["--name", node.name, "--initial-cluster", members] if service == "coordinator" else []
+            options += ["--suspend=none"] if service == "broker" else []
             self.restore_directory(cluster.data_dirs[node.name], until, *options)
         cluster.start()
         return cluster

@@ -98,6 +98,11 @@ class PartialScenario(Scenario):
     def restore_into(self, *arguments: str, error: str | None = None) -> Any:
         return self.finish(self.spawn(*arguments), error)
 
+    def restore_accepting(self, omission: str, *arguments: str) -> Any:
+        """Checks that the omission prevents the restore, and then accepts it."""
+        self.assertIn(omission, self.restore_into(*arguments, error="nothing was changed")["refusal"])
+        return self.restore_into(*arguments, "--allow-incomplete")
+
     def assert_counts(self, report: dict[str, Any], **counts: int) -> None:
         self.assertEqual({name: report[name] for name in counts}, counts, report)
 

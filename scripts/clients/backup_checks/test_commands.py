@@ -29,6 +29,19 @@ class CommandTest(Scenario):
             self.assertIn("changes/0000000001/0000000000.batch is damaged", result.stderr)
             self.assertEqual(list(parent.iterdir()), [])
 
+    def test_missing_batch_fails_search_and_check_of_files(self) -> None:
+        shutil.copytree(FIXTURE, self.archive.location)
+        Path(self.archive.location, "changes/0000000001/0000000000.batch").unlink()
+        for arguments, status in [
+            (["operations"], 1),
+            (["operations", "--allow-incomplete"], 0),
+            (["list", "--check-files"], 1),
+            (["list"], 0),
+        ]:
+            result = self.archive.attempt(*arguments)
+            self.assertEqual(result.returncode, status, arguments)
+            self.assertIn("0000000000.batch", result.stderr)
+
     def test_error_of_service_is_shown(self) -> None:
         shutil.copytree(FIXTURE, self.archive.location)
         result = self.archive.attempt("restore", "--data-dir", str(self.directory / "data"), "--", "--no-such-option")

@@ -69,6 +69,8 @@ class KeyTest(PartialScenario):
         self.until, *options = words[6:]
         self.assertEqual(self.restore_into(*options)["warnings"], [])
         self.assertEqual([key["Flags"] for key in self.consul("GET", "c/?recurse")], [42, 0])
+        report = self.restore_accepting("Consul flags of 1 key", "--prefix=quartet/consul/kv/c/", "--as=plain/")
+        self.assert_counts(report, restored=2)
 
         self.consul("PUT", "c/b?flags=7", b"b")
         report = self.restore_into("--prefix=quartet/consul/", "--if-exists=replace", "--delete-extra")
@@ -137,12 +139,12 @@ class BrokerTest(PartialScenario):
         for path in (queue, topic):
             self.cluster.insist("DELETE", path)
 
-        self.assertIn("its exchange would receive", str(self.restore_into("--topic=events", "--as=copy")["warnings"]))
-        self.restore_into("--queue=w1@host", "--as=copy")
+        self.restore_accepting("its exchange would receive", "--topic=events", "--as=copy")
+        self.restore_accepting("archived binding", "--queue=w1@host", "--as=copy")
         self.assertNotIn("options", self.get("/v1/queues/copy"))
         self.assertEqual(self.get("/v1/bindings")["bindings"], [])
 
-        (warning,) = self.restore_into("--queue=w1@host")["warnings"]
+        (warning,) = self.restore_accepting("PATCH the queue", "--queue=w1@host")["warnings"]
         self.assertEqual(self.restore_into("--topic=events")["warnings"], [])
         self.assertEqual(self.get(queue)["options"]["length_limit"], archived["options"]["length_limit"])
         self.cluster.insist("PATCH", queue, json.loads(warning[warning.index("{") :]))
@@ -171,6 +173,11 @@ class BrokerTest(PartialScenario):
 
         self.post("/v1/queues/jobs/ack", {"ack_ids": [message["ack_id"] for message in received]})
         self.restore_into("--queue=jobs", error="no longer has 1 message")
+        for _ in range(2):
+            self.assert_counts(self.restore_into("--queue=jobs", "--if-exists=replace"), restored=1, deleted=0)
+            self.assert_counts(self.restore_into("--queue=jobs", "--if-exists=append"), restored=0, unchanged=1)
+            (message,) = self.post("/v1/queues/jobs/receive", {"max": 10})["messages"]
+            self.post("/v1/queues/jobs/ack", {"ack_ids": [message["ack_id"]]})
 
     def test_restore_fails_if_target_does_not_take_everything(self) -> None:
         self.start_archived("broker")
@@ -181,17 +188,30 @@ class BrokerTest(PartialScenario):
         self.post("/v1/exchanges/orders/bindings", {"destination": "jobs"})
         self.mark()
 
-        self.cluster.insist("PUT", "/v1/queues/short", {"options": {"length_limit": {"messages": 5}}})
-        self.restore_into("--queue=jobs", "--as=short", error="length limit")
-        # The bodies fit, but the capacity also counts the envelopes.
-        self.cluster.insist("PUT", "/v1/queues/tight", {"capacity": {"bytes": 1_200_100}, "overflow": "drop-oldest"})
-        self.restore_into("--queue=jobs", "--as=tight", error="has removed 1 message")
-        self.cluster.insist("PUT", "/v1/topics/small", {"retention": {"bytes": 300_000}})
-        self.restore_into("--topic=events", "--as=small", error="raise its retention")
+        for kind, name, settings, error in [
+            ("queue", "short", {"options": {"length_limit": {"messages": 5}}}, "length limit"),
+            ("queue", "strict", {"options": {"length_limit": {"messages": 5, "overflow": "reject-publish"}}}, "length"),
+            # The bodies fit, but the capacity also counts the envelopes.
+            ("queue", "tight", {"capacity": {"bytes": 1_200_010}}, "capacity"),
+            ("queue", "quota", {}, "storage limit"),
+            ("topic", "small", {"retention": {"bytes": 300_000}}, "raise its retention"),
+            ("topic", "keyed", {"compact_by_key": True}, "without a key"),
+        ]:
+            path = f"/v1/{kind}s/{name}"
+            self.cluster.insist("PUT", path, settings)
+            self.cluster.insist("PUT", "/v1/storage-limits/quota", {"bytes": 500_000})
+            self.send_lines(f"{path}/messages", [{"data": "live"} | ({"key": "k"} if kind == "topic" else {})])
+            source = "--queue=jobs" if kind == "queue" else "--topic=events"
+            self.restore_into(source, f"--as={name}", "--if-exists=replace", "--allow-incomplete", error=error)
+            target = self.get(path)
+            self.assertEqual(target.get("stats", target)["messages"], 1, name)
+
         for path in ("/v1/queues/jobs", "/v1/exchanges/orders"):
             self.cluster.insist("DELETE", path)
-        report = self.restore_into("--queue=jobs", error="incomplete: the binding")
-        self.assertEqual((report["restored"], len(report["shortfalls"])), (12, 1))
+        self.restore_into("--queue=jobs", error='exchange "orders" does not exist')
+        self.assertTrue(self.is_absent("/v1/queues/jobs"))
+        report = self.restore_into("--queue=jobs", "--allow-incomplete")
+        self.assertEqual((report["restored"], len(report["omissions"])), (12, 1))
 
     def sqs(self, action: str, **request: Any) -> Any:
         headers = {
@@ -222,7 +242,7 @@ class BrokerTest(PartialScenario):
 
         self.cluster.insist("DELETE", "/v1/queues/jobs")
         self.cluster.insist("PUT", "/v1/queues/jobs", {})
-        warnings = str(self.restore_into("--queue=jobs")["warnings"])
+        warnings = str(self.restore_accepting("keeps its settings", "--queue=jobs")["warnings"])
         for omitted in ("ack_deadline_seconds", "team", "MaximumMessageSize", '"work"', "jobs.>"):
             self.assertIn(omitted, warnings)
 
@@ -234,7 +254,7 @@ class BrokerTest(PartialScenario):
         self.post("/v1/exchanges/later/bindings", {"destination": "jobs"})
         self.send_lines("/v1/exchanges/later/messages", [{"data": "reminder", "attributes": {"x-delay": "3600000"}}])
         self.mark()
-        self.assert_counts(self.restore_into("--queue=jobs", "--as=copy"), restored=1)
+        self.assert_counts(self.restore_accepting("archived binding", "--queue=jobs", "--as=copy"), restored=1)
         self.send_lines("/v1/queues/copy/messages", [{"data": "expiring"}])
         servers.wait_until("a message has expired", lambda: self.get("/v1/queues/copy")["stats"]["expired"] > 0)
         stats = self.get("/v1/queues/copy")["stats"]
@@ -302,8 +322,11 @@ class BrokerTest(PartialScenario):
         self.assertEqual((subscription["stats"]["lag"], subscription["config"]["ack_deadline_seconds"]), (3, 600))
 
         self.restore_into("--topic=orders", error="has 33 messages")
-        self.assert_counts(self.restore_into("--topic=orders", "--if-exists=append"), restored=0, unchanged=33)
-        self.assert_counts(self.restore_into("--topic=orders", "--if-exists=replace"), restored=33, deleted=33)
+        omission = "keeps its live settings and position"
+        report = self.restore_accepting(omission, "--topic=orders", "--if-exists=append")
+        self.assert_counts(report, restored=0, unchanged=33)
+        report = self.restore_accepting(omission, "--topic=orders", "--if-exists=replace")
+        self.assert_counts(report, restored=33, deleted=33)
         self.assertEqual(self.messages("orders"), archived)
 
     def fill_queue(self) -> None:

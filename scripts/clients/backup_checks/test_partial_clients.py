@@ -355,9 +355,9 @@ class SideEffectTest(PartialScenario):
 
         self.assert_counts(self.restore_into("--queue=jobs"), restored=1)
         self.assertEqual(self.get("/v1/queues/jobs")["stats"]["ready"], 1)
-        report = self.restore_into("--topic=brief", "--as=copy")
+        report = self.restore_accepting("its webhook would receive", "--topic=brief", "--as=copy")
         self.assertEqual((report["restored"], report["subscriptions"], received), (2, [], []))
         accepted.add(b"second")
-        self.assertEqual(self.restore_into("--topic=brief")["subscriptions"], ["hook"])
+        self.assertEqual(self.restore_accepting("webhook-id", "--topic=brief")["subscriptions"], ["hook"])
         servers.wait_until("the webhook has accepted a message", lambda: self.get(hook)["stats"]["acked"] == 1)
         self.assertEqual(received, [b"second"])

@@ -42,7 +42,8 @@ class ReleasedArchiveTest(unittest.TestCase):
         return Fixture.load(RELEASE / f"{name}.json")
 
     def restore(self, fixture: Fixture, name: str, *selection: str) -> Node:
-        self.archive.query("restore", *selection, "--data-dir", str(self.directory / name))
+        options = ["--", "--suspend=none"] if fixture.nodes[0].service == "broker" else []
+        self.archive.query("restore", *selection, "--data-dir", str(self.directory / name), *options)
         return replace(fixture.nodes[0], name=name)
 
     def assert_released_data(self, fixture: Fixture) -> None:
@@ -86,7 +87,7 @@ class ReleasedArchiveTest(unittest.TestCase):
         nodes = [replace(node, settings="") for node in Fixture.load(RELEASE / "broker.json").nodes]
         members = ",".join(f"{node.name}=http://127.0.0.1:{node.port + 1}" for node in nodes)
         for node in nodes:
-            options = ["--name", node.name, "--initial-cluster", members]
+            options = ["--name", node.name, "--initial-cluster", members, "--suspend=none"]
             self.archive.restore_directory(self.directory / node.name, "latest", *options)
         with running(nodes, self.directory):
             self.assert_released_data(fixture)
@@ -99,7 +100,8 @@ class ReleasedArchiveTest(unittest.TestCase):
         (node,) = fixture.nodes
         peek = next(recorded for recorded in fixture.reads if recorded.path.startswith("/v1/queues/jobs/peek"))
         with running([node], self.directory):
-            self.archive.query("restore-into", "--queue", "jobs", "--endpoint", f"127.0.0.1:{node.port}")
+            for queue in ("dead", "jobs"):
+                self.archive.query("restore-into", "--queue", queue, "--endpoint", f"127.0.0.1:{node.port}")
             restored = observe(peek)["body"]["messages"]
         archived = peek.expected["body"]["messages"]
         self.assertCountEqual([message.get("data") for message in restored], [job.get("data") for job in archived])

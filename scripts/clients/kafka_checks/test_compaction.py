@@ -190,7 +190,7 @@ class OneBroker(CompactionTest):
         backup.write_bytes(succeed(node.port, "GET", "/v1/snapshot").body)
         self.cluster.kill()
         shutil.rmtree(self.cluster.directory / node.name)
-        self.cluster.run("quartet-broker", "restore", "--from", backup, "--data-dir", node.name)
+        self.cluster.run("quartet-broker", "restore", "--from", backup, "--data-dir", node.name, "--suspend=none")
         node.settings = node.settings.partition("\n")[2]
         self.cluster.start()
 

@@ -1,6 +1,6 @@
 //! `quartet backup list`: the recoverable time ranges, the gaps between them, and the sets.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use archive::lag::Lag;
 use cli::companion::SharedArgs;
 use cli::output::{Output, Table, note, say};
@@ -8,7 +8,7 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use telemetry::escape;
 
-use super::ArchiveArgs;
+use super::{ArchiveArgs, count};
 use crate::catalog::{Catalog, Depth, Set};
 use crate::clock;
 use crate::format::Point;
@@ -22,7 +22,8 @@ pub(crate) struct ListArgs {
     #[arg(long)]
     sets: bool,
 
-    /// Look for missing batches also in sets with 1,000 or more, which lists every file.
+    /// Look for missing batches also in sets with 1,000 or more, which lists every file. Fails if
+    /// the archive has a defect.
     #[arg(long)]
     check_files: bool,
 }
@@ -190,5 +191,7 @@ pub(crate) async fn run(args: ListArgs, shared: &SharedArgs) -> Result<()> {
     for defect in &listing.defects {
         note!("warning: {defect}");
     }
+    let defects = listing.defects.len() as u64;
+    ensure!(!args.check_files || defects == 0, "the archive has {}", count(defects, "defect"));
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use archive::{Frame, Operation, Target};
 use cli::companion::SharedArgs;
 use cli::output::{Output, Table, note, say};
@@ -24,6 +24,10 @@ pub(crate) struct OperationsArgs {
 
     #[command(flatten)]
     filter: Filter,
+
+    /// Succeed even if a missing or damaged file may hide operations.
+    #[arg(long)]
+    allow_incomplete: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -91,7 +95,7 @@ impl OperationRow {
 pub(crate) async fn run(args: OperationsArgs, shared: &SharedArgs) -> Result<()> {
     let repository = args.archive.open(shared).await?;
     let catalog = Catalog::load_existing(&repository, Depth::Summary).await?;
-    let mut rows = search(&repository, &catalog, &args.filter).await?;
+    let Found { mut rows, unreadable } = search(&repository, &catalog, &args.filter).await?;
     let mut common_options = vec![undo::archive_option(&args.archive.from)];
     let endpoints: Vec<_> =
         shared.endpoints().unwrap_or_default().iter().map(ToString::to_string).collect();
@@ -109,9 +113,16 @@ pub(crate) async fn run(args: OperationsArgs, shared: &SharedArgs) -> Result<()>
     if rows.len() == args.filter.limit as usize {
         note!("there may be older operations; raise --limit, or pass --until or --grep");
     }
-    for bad_file in catalog.defects() {
+    for bad_file in &unreadable {
         note!("warning: {bad_file}");
     }
+    for bad_file in catalog.sets.iter().filter_map(|set| set.base_defect.as_ref()) {
+        note!("warning: {bad_file}");
+    }
+    ensure!(
+        unreadable.is_empty() || args.allow_incomplete,
+        "the list may lack the operations of unreadable files; pass --allow-incomplete to accept that"
+    );
     Ok(())
 }
 
@@ -137,15 +148,24 @@ fn print(rows: &[OperationRow]) {
     }
 }
 
+/// The result of a search.
+pub(crate) struct Found {
+    pub(crate) rows: Vec<OperationRow>,
+    /// The files that may have further operations.
+    pub(crate) unreadable: Vec<BadFile>,
+}
+
 /// Returns the newest operations that match, oldest first.
 pub(crate) async fn search(
     repository: &Repository,
     catalog: &Catalog,
     filter: &Filter,
-) -> Result<Vec<OperationRow>> {
+) -> Result<Found> {
     let limit = filter.limit as usize;
     let mut rows: Vec<OperationRow> = Vec::new();
+    let mut unreadable = catalog.unreadable_manifests.clone();
     for set in catalog.sets.iter().rev() {
+        unreadable.extend(set.changes_defect.clone());
         // Consecutive sets overlap, so both have the operations that happened during a base.
         let in_newer_sets: HashSet<_> = rows.iter().map(OperationRow::identity).collect();
         let mut next = set.last_batch.as_ref().and_then(BatchHeader::last_operations);
@@ -154,7 +174,7 @@ pub(crate) async fn search(
                 match separate_bad_file(read(repository, set, sequence).await)? {
                     Ok(batch) => batch,
                     Err(bad_file) => {
-                        note!("warning: {bad_file}");
+                        unreadable.push(bad_file);
                         next = sequence.checked_sub(1);
                         continue;
                     }
@@ -170,7 +190,7 @@ pub(crate) async fn search(
     rows.sort_erased_by_key(|row| std::cmp::Reverse(row.time_ms));
     rows.truncate(limit);
     rows.reverse();
-    Ok(rows)
+    Ok(Found { rows, unreadable })
 }
 
 async fn read(

@@ -31,13 +31,13 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(crate) async fn run(mut args: RestoreArgs, shared: &SharedArgs) -> Result<()> {
-    let repository = args.archive.open(shared).await?;
+    let repository = args.archive.open_for_restore(shared).await?;
     let catalog = args.selection.resolve(&repository, Depth::Summary).await?;
-    let set = args.selection.choose(&catalog)?;
+    let set = args.selection.choose_complete(&catalog)?;
     let restore = Restore {
         repository: &repository,
         set,
-        until: &args.selection.until,
+        selection: &args.selection,
         data_dir: &args.data_dir,
         service_options: &args.service_options,
         stop: &client::app::shutdown_signal()?,

@@ -38,11 +38,11 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(crate) async fn run(mut args: VerifyArgs, shared: &SharedArgs) -> Result<()> {
-    let repository = args.archive.open(shared).await?;
+    let repository = args.archive.open_for_restore(shared).await?;
     let depth = if args.restore_only { Depth::Summary } else { Depth::Complete };
     let catalog = args.selection.resolve(&repository, depth).await?;
     let stop = client::app::shutdown_signal()?;
-    let set = args.selection.choose(&catalog)?;
+    let set = args.selection.choose_complete(&catalog)?;
     let summary = restore_and_discard(&args, &repository, set, &stop).await?;
     let mut checked_sets = 0;
     if !args.restore_only {
@@ -88,10 +88,12 @@ async fn restore_and_discard(
     let directory =
         directory.with_context(|| format!("cannot create a directory in {}", parent.display()))?;
     let data_dir = &directory.path().join("data");
-    let until = &args.selection.until;
+    let selection = &args.selection;
     let summary =
-        Restore { repository, set, until, data_dir, service_options: &[], stop }.run().await?;
-    let lines: Vec<_> = summary.lines().filter(|line| !line.contains(PREFIX)).collect();
+        Restore { repository, set, selection, data_dir, service_options: &[], stop }.run().await?;
+    let is_instruction =
+        |line: &str| line.contains(PREFIX) || line.contains("quartet broker resume");
+    let lines: Vec<_> = summary.lines().filter(|line| !is_instruction(line)).collect();
     Ok(lines.join("\n"))
 }
 
@@ -106,7 +108,7 @@ pub(crate) async fn find_defects(
     // Bases share their reusable parts, which are read only once.
     let mut seen = HashSet::new();
     for set in &catalog.sets {
-        let lease = match separate_bad_file(restore::protect(repository, set).await)? {
+        let lease = match separate_bad_file(restore::protect(repository, set, stop).await)? {
             Ok(lease) => lease,
             // Retention has removed the set since the listing.
             Err(BadFile { defect: Defect::Missing, .. }) => continue,

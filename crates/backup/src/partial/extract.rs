@@ -5,7 +5,6 @@ use std::io::{BufReader, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use archive::Target;
 use archive::extract::{Elements, Item, Part};
 use archive::partial::{Detail, MAX_ITEM_BYTES, ReplayPlan, read_up_to};
 use tempfile::TempDir;
@@ -13,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::catalog::Set;
 use crate::repository::Repository;
+use crate::restore::selection::Selection;
 use crate::restore::{OnStop, Restore};
 
 /// A complete extract. Dropping it deletes the file.
@@ -24,7 +24,7 @@ pub(super) struct Extract {
     /// The time that the replay has reached.
     pub(super) time_ms: u64,
     /// The warnings of the replay, which name the groups that lag.
-    pub(super) warnings: Vec<String>,
+    pub(super) omissions: Vec<String>,
     _directory: TempDir,
 }
 
@@ -33,7 +33,7 @@ impl Extract {
     pub(super) async fn create(
         repository: &Repository,
         set: &Set,
-        until: &Target,
+        selection: &Selection,
         part: &Part,
         parent: &Path,
         stop: &CancellationToken,
@@ -47,13 +47,13 @@ impl Extract {
         let path = directory.path().join("extract");
         let data_dir = &directory.path().join("data");
         let service_options = &["--extract".into(), path.clone().into()];
-        let restore = || Restore { repository, set, until, data_dir, service_options, stop };
+        let restore = || Restore { repository, set, selection, data_dir, service_options, stop };
         let mut extract = Self {
             path,
             start: 0,
             size_bytes: 0,
             time_ms: 0,
-            warnings: Vec::new(),
+            omissions: Vec::new(),
             _directory: directory,
         };
         if let Some(plan) = Box::pin(extract.fill(restore(), part, None)).await? {
@@ -82,7 +82,7 @@ impl Extract {
         let _ = std::fs::remove_dir_all(data_dir);
 
         let warnings = output.lines().filter_map(|line| line.strip_prefix("warning: "));
-        self.warnings = warnings.map(str::to_owned).collect();
+        self.omissions = warnings.map(str::to_owned).collect();
         self.size_bytes = std::fs::metadata(&self.path)?.len();
         self.start = request.len() as u64;
         // No write may start before the whole file is known to be readable.

@@ -37,7 +37,7 @@ impl LiveCluster {
                 Ok(_) => {
                     let current = index.into();
                     let live = Self { endpoints, current, writes: 0.into() };
-                    live.check_import(service).await?;
+                    live.check_import(service, 0).await?;
                     return Ok(live);
                 }
                 Err(error @ ServiceError::Rejected(_)) => return Err(error.into()),
@@ -48,15 +48,16 @@ impl LiveCluster {
         bail!("cannot reach the live {}; name its nodes with --endpoint: {cause}", service.name())
     }
 
-    /// Sends an empty import, so that no purge precedes the discovery that imports are rejected.
-    async fn check_import(&self, service: Service) -> Result<()> {
+    /// Sends an invalid import of this size, so that no purge precedes the discovery that imports are
+    /// rejected.
+    pub(super) async fn check_import(&self, service: Service, bytes: usize) -> Result<()> {
         let path = match service {
             Service::Coordinator => return Ok(()),
             Service::Replica => archive::extract::KEY_IMPORT_ROUTE.into(),
             Service::Broker => Path::fill(archive::extract::TOPIC_IMPORT_ROUTE, &["probe"])?,
         };
         let probe = |client: &Client| {
-            client.call(Method::POST, path.clone()).body(archive::MEDIA_TYPE, Vec::new())
+            client.call(Method::POST, path.clone()).body(archive::MEDIA_TYPE, vec![0_u8; bytes])
         };
         let Err(error) = self.read(probe).await else { return Ok(()) };
         match status(&error) {

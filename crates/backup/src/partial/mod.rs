@@ -9,6 +9,9 @@
 //! **Invariant:** every write is safe to retry, so a failover neither loses nor duplicates data.
 //!
 //! **Invariant:** the command fails if it restores less than its dry run reports.
+//!
+//! **Invariant:** an omission that the operator has not accepted fails the command, and one that the
+//! comparison finds does so before the first write.
 
 mod extract;
 mod keys;
@@ -161,10 +164,23 @@ struct Job<'a> {
     history: &'a str,
     if_exists: IfExists,
     is_dry_run: bool,
+    allows_incomplete: bool,
+}
+
+impl Job<'_> {
+    /// Starts a report, with the omissions of the replay.
+    fn report(&self, kind: &'static str, source: String, target: String) -> Report {
+        let allows_incomplete = self.allows_incomplete;
+        let mut report = Report { kind, source, target, allows_incomplete, ..Report::default() };
+        for omission in &self.extract.omissions {
+            report.add_omission(omission.clone());
+        }
+        report
+    }
 }
 
 pub(crate) async fn run(mut args: RestoreIntoArgs, shared: &SharedArgs) -> Result<()> {
-    let repository = args.archive.open(shared).await?;
+    let repository = args.archive.open_for_restore(shared).await?;
     let catalog = args.selection.resolve(&repository, Depth::Summary).await?;
     let set = args.selection.choose(&catalog)?;
     let service = service_of(set)?;
@@ -172,8 +188,7 @@ pub(crate) async fn run(mut args: RestoreIntoArgs, shared: &SharedArgs) -> Resul
     let live = LiveCluster::connect(service, shared).await?;
     let stop = client::app::shutdown_signal()?;
     let parent = args.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
-    let until = &args.selection.until;
-    let extract = Extract::create(&repository, set, until, &part, &parent, &stop).await?;
+    let extract = Extract::create(&repository, set, &args.selection, &part, &parent, &stop).await?;
 
     let job = Job {
         extract: &extract,
@@ -182,6 +197,7 @@ pub(crate) async fn run(mut args: RestoreIntoArgs, shared: &SharedArgs) -> Resul
         history: set.history(),
         if_exists: args.if_exists,
         is_dry_run: args.dry_run,
+        allows_incomplete: args.selection.allow_incomplete,
     };
     let outcome = stop.run_until_cancelled(Box::pin(args.restore(&part, job))).await;
     let outcome = outcome.context("the restore was interrupted").flatten();
@@ -190,7 +206,7 @@ pub(crate) async fn run(mut args: RestoreIntoArgs, shared: &SharedArgs) -> Resul
             return error.context("nothing was changed");
         }
         // A relative target would select other data in the next run.
-        let until = match until {
+        let until = match &args.selection.until {
             Target::Position(position) => position.clone(),
             _ => clock::format_time(extract.time_ms),
         };
@@ -199,7 +215,6 @@ pub(crate) async fn run(mut args: RestoreIntoArgs, shared: &SharedArgs) -> Resul
             .context(format!("the restore is incomplete; continue it with --until {until}{action}"))
     })?;
     report.time = clock::format_time(extract.time_ms);
-    report.warnings.extend_from_slice(&extract.warnings);
     report.dry_run = args.dry_run;
     if args.archive.output(shared) == Output::Json {
         Output::Json.json(&report)?;

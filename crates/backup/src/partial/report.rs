@@ -48,6 +48,12 @@ pub(super) struct Report {
     /// The consumer groups whose offsets are set.
     pub(super) consumer_groups: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// The archived state that the target does not get. Each fails the command, unless it is accepted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) omissions: Vec<String>,
+    /// True if the operator has accepted all omissions.
+    #[serde(skip)]
+    pub(super) allows_incomplete: bool,
     /// The parts that the restore should have written, and that the target lacks. Each fails the command.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) shortfalls: Vec<String>,
@@ -64,6 +70,30 @@ impl Report {
         }
     }
 
+    /// Records an omission, which is also a warning.
+    pub(super) fn add_omission(&mut self, description: String) {
+        if !self.omissions.contains(&description) {
+            self.warnings.push(description.clone());
+            self.omissions.push(description);
+        }
+    }
+
+    /// Ends the comparison. Returns true if the restore may write.
+    pub(super) fn approve(&mut self) -> bool {
+        if self.refusal.is_none() {
+            self.refusal = self.unaccepted_omissions();
+        }
+        self.refusal.is_none()
+    }
+
+    fn unaccepted_omissions(&self) -> Option<String> {
+        if self.allows_incomplete || self.omissions.is_empty() {
+            return None;
+        }
+        let omissions = escape::line(&self.omissions.join("; "));
+        Some(format!("{omissions}; pass --allow-incomplete to accept that"))
+    }
+
     /// Records a shortfall, which is also a warning.
     pub(super) fn add_shortfall(&mut self, description: String) {
         self.warnings.push(description.clone());
@@ -72,11 +102,14 @@ impl Report {
 
     /// Fails unless the restore has written everything that it planned to write.
     pub(super) fn into_result(self) -> Result<()> {
-        if let Some(refusal) = self.refusal {
+        if let Some(refusal) = &self.refusal {
             bail!("nothing was changed: {refusal}");
         }
         if !self.shortfalls.is_empty() {
             bail!("the restore is incomplete: {}", escape::line(&self.shortfalls.join("; ")));
+        }
+        if let Some(omissions) = self.unaccepted_omissions() {
+            bail!("the restore is incomplete: {omissions}");
         }
         Ok(())
     }
@@ -104,9 +137,15 @@ impl Report {
         if self.refusal.is_none() {
             self.print_changes(noun, target);
         }
-        for warning in self.warnings.iter().filter(|warning| !self.shortfalls.contains(warning)) {
+        for warning in self.warnings.iter().filter(|warning| !self.is_in_error(warning)) {
             note!("warning: {}", escape::line(warning));
         }
+    }
+
+    /// Returns true if the error of the command has the text of this warning.
+    fn is_in_error(&self, warning: &String) -> bool {
+        let is_refused = |refusal: &String| refusal.contains(warning.as_str());
+        self.shortfalls.contains(warning) || self.refusal.as_ref().is_some_and(is_refused)
     }
 
     fn print_changes(&self, noun: &str, target: &str) {
@@ -122,5 +161,32 @@ impl Report {
         for name in &self.consumer_groups {
             say!("{restored} the offsets of consumer group {name:?}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn omission_fails_unless_it_is_accepted() {
+        for allows_incomplete in [false, true] {
+            let mut planned = Report { allows_incomplete, ..Report::default() };
+            planned.add_omission("no binding".to_owned());
+            assert_eq!(planned.approve(), allows_incomplete);
+            assert_eq!(planned.into_result().is_ok(), allows_incomplete);
+
+            let mut late = Report { allows_incomplete, ..Report::default() };
+            assert!(late.approve());
+            late.add_omission("no offsets".to_owned());
+            assert_eq!(late.into_result().is_ok(), allows_incomplete);
+        }
+    }
+
+    #[test]
+    fn shortfall_cannot_be_accepted() {
+        let mut report = Report { allows_incomplete: true, ..Report::default() };
+        report.add_shortfall("removed 1 message".to_owned());
+        assert!(report.into_result().is_err());
     }
 }

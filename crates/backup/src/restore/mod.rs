@@ -18,7 +18,7 @@ use tokio::process::{Child, Command};
 use tokio_util::sync::CancellationToken;
 
 use self::feed::{Feed, OutputClosed};
-use self::selection::describe;
+use self::selection::{Selection, describe};
 use crate::catalog::Set;
 use crate::format::layout;
 use crate::lease::Lease;
@@ -26,11 +26,11 @@ use crate::progress::Progress;
 use crate::repository::Repository;
 use crate::service::Service;
 
-/// A restore from one set, as [`selection::Selection::choose`] returns it.
+/// A restore from one set, as [`Selection::choose`] returns it.
 pub(crate) struct Restore<'a> {
     pub(crate) repository: &'a Repository,
     pub(crate) set: &'a Set,
-    pub(crate) until: &'a Target,
+    pub(crate) selection: &'a Selection,
     /// The service creates this directory only on success.
     pub(crate) data_dir: &'a Path,
     /// Further options of the service's `restore` command.
@@ -59,26 +59,31 @@ impl Restore<'_> {
         on_stop: OnStop,
         plan: Option<&ReplayPlan>,
     ) -> Result<String> {
-        let lease = protect(self.repository, self.set).await?;
+        let lease = protect(self.repository, self.set, self.stop).await?;
         let outcome = self.pipe_to_service(on_stop, plan).await;
         if let Some(lease) = lease {
             lease.release().await;
         }
-        outcome.with_context(|| format!("cannot restore to {}", describe(self.until)))
+        outcome.with_context(|| format!("cannot restore to {}", describe(&self.selection.until)))
     }
 
     async fn pipe_to_service(&self, on_stop: OnStop, plan: Option<&ReplayPlan>) -> Result<String> {
-        let program = service_of(self.set)?.program();
-        let mut child = self.spawn(&program)?;
+        let service = service_of(self.set)?;
+        let program = service.program();
+        let mut child = self.spawn(service)?;
         let output = child.stdin.take().expect("standard input is a pipe");
         let mut progress = Progress::new("restoring", self.set.stored_bytes());
         let feed =
             Feed { repository: self.repository, set: self.set, output, progress: &mut progress };
         // The feed closes the pipe when it ends, and the service then cleans up after itself.
-        let feed = self.stop.run_until_cancelled(Box::pin(feed.write_all(self.until, plan)));
+        let feed = Box::pin(feed.write_all(&self.selection.until, plan));
+        let stop_feed = self.stop.child_token();
+        let feed = stop_feed.run_until_cancelled(feed);
         let stdout = read_all(child.stdout.take().expect("standard output is a pipe"));
         let stderr = read_all(child.stderr.take().expect("standard error is a pipe"));
         let exit = async {
+            // The feed must not wait for the storage after the service has exited.
+            let _stop_feed = stop_feed.clone().drop_guard();
             if on_stop == OnStop::Kill
                 && self.stop.run_until_cancelled(child.wait()).await.is_none()
             {
@@ -105,14 +110,20 @@ impl Restore<'_> {
         }
     }
 
-    fn spawn(&self, program: &str) -> Result<Child> {
-        let mut command = Command::new(cli::companion::find_program(program)?);
+    fn spawn(&self, service: Service) -> Result<Child> {
+        let Selection { until, allow_incomplete, .. } = self.selection;
+        let program = service.program();
+        let mut command = Command::new(cli::companion::find_program(&program)?);
         command.args(["restore", "--archive-stream", "--data-dir"]).arg(self.data_dir);
-        if let Target::Time(time_ms) = self.until {
+        if let Target::Time(time_ms) = until {
             command.arg(format!("--until-ms={time_ms}"));
         }
-        if let Some(position) = self.until.position() {
+        if let Some(position) = until.position() {
             command.arg(format!("--until-position={position}"));
+        }
+        // Only a broker can lack data that the checkpoints do not show, such as that of a deleted queue.
+        if *allow_incomplete && service == Service::Broker {
+            command.arg("--allow-incomplete");
         }
         command.args(self.service_options);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -136,7 +147,11 @@ pub(crate) fn service_of(set: &Set) -> Result<Service> {
 }
 
 /// Keeps retention away from `set`. Returns `None` if the archive is read-only.
-pub(crate) async fn protect(repository: &Repository, set: &Set) -> Result<Option<Lease>> {
+pub(crate) async fn protect(
+    repository: &Repository,
+    set: &Set,
+    stop: &CancellationToken,
+) -> Result<Option<Lease>> {
     let uploads = set.manifest.header.uploads().into_iter().map(layout::upload_folder);
     let folders: BTreeSet<_> = uploads.chain([layout::changes_folder(set.number())]).collect();
     let lease = match Lease::acquire(repository, folders).await {
@@ -146,7 +161,8 @@ pub(crate) async fn protect(repository: &Repository, set: &Set) -> Result<Option
             return Ok(None);
         }
     };
-    if let Err(error) = repository.manifest(set.number()).await {
+    let manifest = stop.run_until_cancelled(repository.manifest(set.number())).await;
+    if let Err(error) = manifest.context("the restore was interrupted").flatten() {
         lease.release().await;
         return Err(error);
     }

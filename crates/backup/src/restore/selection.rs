@@ -25,6 +25,11 @@ pub(crate) struct Selection {
     /// Start from the base of this set, such as an older one if the newest is damaged.
     #[arg(long, value_name = "N")]
     pub(crate) set: Option<u64>,
+
+    /// Accept a restore that omits something, such as the newest messages of an unavailable queue. The
+    /// command then names each omission in a warning, instead of failing.
+    #[arg(long)]
+    pub(crate) allow_incomplete: bool,
 }
 
 /// Parses a position into numbers that compare in the order of the log.
@@ -87,7 +92,7 @@ pub(crate) fn describe_omitted(catalog: &Catalog, set: &Set) -> Option<String> {
 
 impl Selection {
     pub(crate) const fn of(until: Target) -> Self {
-        Self { until, cluster: None, set: None }
+        Self { until, cluster: None, set: None, allow_incomplete: false }
     }
 
     /// Returns the set with the newest base that can restore the target.
@@ -97,6 +102,19 @@ impl Selection {
             _ => self.choose_covering(catalog, &sets),
         });
         chosen.with_context(|| format!("cannot restore to {}", describe(&self.until)))
+    }
+
+    /// Like [`Self::choose`], for a restore of all groups. Fails if one is known to end before the
+    /// target, unless the operator has accepted that.
+    pub(crate) fn choose_complete<'a>(&self, catalog: &'a Catalog) -> Result<&'a Set> {
+        let set = self.choose(catalog)?;
+        let Some(lag) = self.lag_in(set).filter(|_| !self.allow_incomplete) else { return Ok(set) };
+        let mut remedy = "pass --allow-incomplete to restore the rest".to_owned();
+        if !lag.has_omitted_group() {
+            let complete = clock::format_time(set.end.time_ms);
+            remedy = format!("{remedy}, or --until {complete} for the newest point of all groups");
+        }
+        bail!("cannot restore to {}: {lag}; {remedy}", describe(&self.until))
     }
 
     /// Returns the sets that the options allow, of which there is at least one.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use archive::Target;
 use cli::output::note;
 use tokio::time::{Instant, sleep};
@@ -83,7 +83,9 @@ impl Selection {
         if is_now && self.choose(&catalog).is_err() {
             self.until = Target::Latest;
             let end = describe_end(self.choose(&catalog)?);
-            note!("warning: the archive does not reach the present; it ends at {end}");
+            let omission = format!("the archive does not reach the present; it ends at {end}");
+            ensure!(self.allow_incomplete, "{omission}; pass --until latest to restore that point");
+            note!("warning: {omission}");
         }
         // The complete listing can reveal a missing batch, after which another set may be better.
         loop {

@@ -1,6 +1,6 @@
 //! `quartet backup retire`: records that a service is no longer archived on purpose.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use cli::companion::SharedArgs;
 use cli::output::say;
 
@@ -11,6 +11,10 @@ use crate::service::Service;
 pub(crate) struct RetireArgs {
     /// Service whose archiver has stopped. It can be omitted if --endpoint names its nodes.
     service: Option<Service>,
+
+    /// Succeed even if only some nodes of --endpoint record it.
+    #[arg(long)]
+    allow_incomplete: bool,
 }
 
 pub(crate) async fn run(args: RetireArgs, shared: &SharedArgs) -> Result<()> {
@@ -25,6 +29,12 @@ pub(crate) async fn run(args: RetireArgs, shared: &SharedArgs) -> Result<()> {
     }
     // Without `--endpoint`, the list has every node that a local cluster could have.
     if !shared.endpoints()?.is_empty() {
+        ensure!(
+            failures.is_empty() || args.allow_incomplete,
+            "only {retired} of {} nodes have retired the archiver; retry, or pass --allow-incomplete: {}",
+            results.len(),
+            failures.join("\n")
+        );
         for failure in failures {
             cli::output::aside(format_args!("warning: {failure}"));
         }

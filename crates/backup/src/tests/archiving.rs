@@ -194,7 +194,7 @@ async fn operations_are_listed_once_and_search_skips_other_batches() {
     let catalog = fixture.catalog().await;
     let all = || Filter { since: None, until: None, grep: None, limit: 100 };
     let search = async |filter: Filter| {
-        let rows = operations::search(&fixture.repository, &catalog, &filter).await.unwrap();
+        let rows = operations::search(&fixture.repository, &catalog, &filter).await.unwrap().rows;
         let describe =
             |row: operations::OperationRow| format!("{}@{}", row.object, row.until.unwrap());
         rows.into_iter().map(describe).collect::<Vec<_>>().join(", ")

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::fixture::{DAY, Fixture};
 use super::model_service::PART_ENTRIES;
 use crate::format::layout;
-use crate::restore::selection::describe_omitted;
+use crate::restore::selection::{Selection, describe_omitted};
 use crate::retention::{self, Mode};
 
 async fn assert_latest_is_complete(fixture: &Fixture) {
@@ -37,6 +37,25 @@ async fn lagging_group_is_reported_and_delays_only_scheduled_base() {
     fixture.steps(10).await;
     assert_eq!(fixture.metrics.lag(), None);
     assert_eq!(fixture.metrics.bases.get(), 2);
+}
+
+#[tokio::test]
+async fn restore_beyond_lagging_group_needs_acceptance() {
+    let mut fixture = Fixture::running().await;
+    let failed_ms = fixture.now_ms();
+    fixture.service.state().unavailable_since_ms = Some(failed_ms);
+    let written_ms = fixture.write("during");
+    fixture.steps(3).await;
+    let catalog = fixture.catalog().await;
+    for target in [Target::Latest, Target::Time(written_ms)] {
+        let selection = Selection::of(target);
+        let error = selection.choose_complete(&catalog).err().unwrap().to_string();
+        assert!(error.contains("group `down`") && error.contains("--allow-incomplete"), "{error}");
+        assert!(
+            Selection { allow_incomplete: true, ..selection }.choose_complete(&catalog).is_ok()
+        );
+    }
+    assert!(Selection::of(Target::Time(failed_ms)).choose_complete(&catalog).is_ok());
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use archive::Target;
+use tokio_util::sync::CancellationToken;
 
 use super::fixture::{DAY, Fixture};
 use crate::format::layout;
@@ -52,14 +53,16 @@ async fn newest_intact_set_is_never_removed() {
 async fn running_restore_keeps_its_files_until_release_or_expiry() {
     let fixture = four_sets().await;
     let catalog = fixture.catalog().await;
-    let released = restore::protect(&fixture.repository, &catalog.sets[0]).await.unwrap().unwrap();
-    let crashed = restore::protect(&fixture.repository, &catalog.sets[1]).await.unwrap();
+    let stop = &CancellationToken::new();
+    let released =
+        restore::protect(&fixture.repository, &catalog.sets[0], stop).await.unwrap().unwrap();
+    let crashed = restore::protect(&fixture.repository, &catalog.sets[1], stop).await.unwrap();
     // A concurrent run of retention has not seen the lease yet.
     fixture.storage.state().files.remove(&layout::manifest(1));
     let keep = Duration::from_millis(1);
     assert_eq!(prune(&fixture, keep).await.sets, [3]);
     assert_eq!(fixture.restore_set(&catalog.sets[0], &Target::Latest).await.unwrap().len(), 7);
-    assert!(restore::protect(&fixture.repository, &catalog.sets[2]).await.is_err());
+    assert!(restore::protect(&fixture.repository, &catalog.sets[2], stop).await.is_err());
 
     released.release().await;
     drop(crashed);

@@ -44,13 +44,17 @@ async fn number_that_could_be_revision_or_time_is_rejected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn now_waits_for_running_archiver_and_is_newest_point_without_one() {
+async fn now_waits_for_running_archiver_and_fails_without_one() {
     let mut fixture = Fixture::running().await;
     let repository = fixture.repository.clone();
     let now_ms = fixture.write("not archived yet");
     let now = || Selection::of(parse_target("now").unwrap());
 
     let mut selection = now();
+    let outcome = Box::pin(selection.resolve_at(&repository, Depth::Summary, now_ms)).await;
+    assert!(outcome.err().unwrap().to_string().contains("does not reach the present"));
+
+    let mut selection = Selection { allow_incomplete: true, ..now() };
     Box::pin(selection.resolve_at(&repository, Depth::Summary, now_ms)).await.unwrap();
     assert_eq!(selection.until, Target::Latest);
 

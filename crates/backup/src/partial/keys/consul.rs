@@ -31,7 +31,7 @@ struct LiveAttributes {
     mod_revision: u64,
 }
 
-fn is_value_key(key: &[u8]) -> bool {
+pub(super) fn is_value_key(key: &[u8]) -> bool {
     key.starts_with(VALUE_PREFIX.as_bytes())
 }
 
@@ -94,6 +94,19 @@ pub(super) async fn add_flags(live: &LiveCluster, keys: &mut [LiveKey]) -> Resul
         }
     }
     Ok(())
+}
+
+/// Returns true if the token may set the flags of `key`. Its transaction never writes.
+pub(super) async fn may_set_flags(live: &LiveCluster, key: &[u8]) -> Result<bool> {
+    let attributes = attributes_key(key);
+    let request = json!({
+        "if": [{ "key": attributes, "exists": true }, { "key": attributes, "exists": false }],
+        "then": [{ "put": { "key": attributes, "value": "" } }],
+    });
+    match live.read(|client| client.call(Method::POST, TXN).json(&request)).await {
+        Err(error) if is_forbidden(&error) => Ok(false),
+        outcome => outcome.map(|_reply| true),
+    }
 }
 
 /// Sets the flags of a key, and keeps its lock. Returns false if the key is not Consul's, if the token

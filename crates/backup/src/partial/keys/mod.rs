@@ -1,7 +1,7 @@
 //! Restores a key prefix by merging the archived keys with a listing of the live ones.
 //!
-//! The first pass only compares. The second compares again, and writes. Memory holds one page of the
-//! listing and one batch of writes.
+//! The first pass only compares. The second compares again, and writes. A third deletes the extra keys, so
+//! that a restore that fails has deleted none. Memory holds one page of the listing and one batch of writes.
 
 mod consul;
 mod coordinator;
@@ -85,6 +85,7 @@ impl KeyWrite {
 enum Phase {
     Compare,
     Write,
+    Delete,
 }
 
 pub(super) struct KeyRestore<'a> {
@@ -98,8 +99,8 @@ pub(super) struct KeyRestore<'a> {
 
 impl KeyRestore<'_> {
     pub(super) async fn run(&self) -> Result<Report> {
-        let mut plan = Pass::new(self, Phase::Compare).run().await?;
-        let hint = plan.warnings.first().map_or(
+        let mut plan = Box::pin(Pass::new(self, Phase::Compare).run()).await?;
+        let hint = plan.warnings.iter().find(|text| !plan.omissions.contains(text)).map_or(
             "`quartet backup operations` shows the time before a deletion, for --until",
             String::as_str,
         );
@@ -116,10 +117,20 @@ impl KeyRestore<'_> {
                 count(plan.conflicts, "key")
             ));
         }
-        if self.job.is_dry_run || plan.refusal.is_some() {
+        if !plan.approve() || self.job.is_dry_run {
             return Ok(plan);
         }
-        Pass::new(self, Phase::Write).run().await
+        let mut report = Box::pin(Pass::new(self, Phase::Write).run()).await?;
+        if self.deletes_extra && report.extra > 0 {
+            let deletion = Box::pin(Pass::new(self, Phase::Delete).run()).await?;
+            report.deleted = deletion.deleted;
+            for warning in deletion.warnings {
+                if !report.warnings.contains(&warning) {
+                    report.warnings.push(warning);
+                }
+            }
+        }
+        Ok(report)
     }
 
     fn omits(&self, key: &[u8]) -> bool {
@@ -176,7 +187,9 @@ struct Pass<'a> {
     leases: Leases,
     /// Consul's flags of the next archived key.
     next_flags: Option<u64>,
-    /// The restored keys whose flags could not be set.
+    /// The result of the check whether the token may set flags.
+    may_set_flags: Option<bool>,
+    /// The restored keys whose flags cannot be set.
     omitted_flags: u64,
     /// The writes that were omitted because a client has written the key since the comparison.
     overtaken: u64,
@@ -191,7 +204,7 @@ impl<'a> Pass<'a> {
         Self {
             restore,
             phase,
-            report: Report { kind: "prefix", source, target, ..Report::default() },
+            report: restore.job.report("prefix", source, target),
             page: VecDeque::new(),
             cursor: None,
             has_listed_all: false,
@@ -203,6 +216,7 @@ impl<'a> Pass<'a> {
                 granted: HashMap::new(),
             },
             next_flags: None,
+            may_set_flags: None,
             omitted_flags: 0,
             overtaken: 0,
             has_omitted_put: false,
@@ -211,7 +225,11 @@ impl<'a> Pass<'a> {
 
     async fn run(mut self) -> Result<Report> {
         let extract = self.restore.job.extract;
-        let action = if self.phase == Phase::Compare { "comparing" } else { "copying" };
+        let action = match self.phase {
+            Phase::Compare => "comparing",
+            Phase::Write => "copying",
+            Phase::Delete => "deleting",
+        };
         let mut progress = Progress::new(action, extract.size_bytes);
         let mut items = extract.items()?;
         let mut previous_position = 0;
@@ -223,6 +241,7 @@ impl<'a> Pass<'a> {
                 }
                 Item::Detail(Detail::ConsulFlags(flags)) => self.next_flags = Some(flags),
                 Item::Warning(warning) => self.report.warnings.push(warning),
+                Item::Omission(omission) => self.report.add_omission(omission),
                 _ => (),
             }
             progress.advance(position - previous_position);
@@ -238,7 +257,7 @@ impl<'a> Pass<'a> {
             ));
         }
         if self.omitted_flags > 0 {
-            self.report.warnings.push(format!(
+            self.report.add_omission(format!(
                 "the Consul flags of {} are omitted; they need a target below {}, and a token \
                  that may read and write {}",
                 count(self.omitted_flags, "key"),
@@ -278,6 +297,9 @@ impl<'a> Pass<'a> {
             record.key.len()
         );
         let live = self.take_live(Some(&record.key)).await?;
+        if self.phase == Phase::Delete {
+            return Ok(());
+        }
         let live_flags = live.as_ref().and_then(|live| live.consul_flags).unwrap_or_default();
         let consul_flags = self.next_flags.take().filter(|flags| *flags != live_flags);
         if record.expires_at_ms.is_some_and(|at_ms| at_ms <= clock::now_ms()) {
@@ -303,11 +325,24 @@ impl<'a> Pass<'a> {
         }
         self.leased += u64::from(put.record.lease_id.is_some());
         self.report.restored += 1;
+        if self.phase == Phase::Compare && put.consul_flags.is_some() {
+            self.check_flags(&put.record.key).await?;
+        }
         self.push(KeyWrite::Put(put)).await?;
         // The writes of a batch are concurrent, and only one may hold a large element in memory.
         if element_bytes > api::replica::MAX_VALUE_BYTES as u64 {
             self.flush().await?;
         }
+        Ok(())
+    }
+
+    /// Counts a key whose flags the write would omit.
+    async fn check_flags(&mut self, key: &[u8]) -> Result<()> {
+        let is_consul_key = consul::is_value_key(key);
+        if is_consul_key && self.may_set_flags.is_none() {
+            self.may_set_flags = Some(consul::may_set_flags(self.restore.job.live, key).await?);
+        }
+        self.omitted_flags += u64::from(!is_consul_key || self.may_set_flags == Some(false));
         Ok(())
     }
 
@@ -329,7 +364,7 @@ impl<'a> Pass<'a> {
                 continue;
             }
             self.report.extra += 1;
-            if self.restore.deletes_extra {
+            if self.restore.deletes_extra && self.phase != Phase::Write {
                 self.report.deleted += 1;
                 self.push(KeyWrite::Delete(live)).await?;
             }

@@ -29,7 +29,7 @@ pub(super) struct Consumers {
 }
 
 impl Consumers {
-    /// Adds the consumers that can be restored to the report, and a warning for each other.
+    /// Adds the consumers that can be restored to the report, and an omission for each other.
     pub(super) async fn plan(
         &mut self,
         restore: &MessageRestore<'_>,
@@ -39,22 +39,37 @@ impl Consumers {
         let live = restore.job.live;
         let existing = topic.and_then(|topic| topic["subscriptions"].as_array());
         for name in existing.into_iter().flatten().filter_map(Value::as_str) {
-            self.subscriptions.remove(name);
-            report.warnings.push(format!(
+            let archived = self.subscriptions.remove(name);
+            let description = format!(
                 "subscription {name:?} keeps its live settings and position, and receives all \
                  restored messages as new ones"
-            ));
+            );
+            // A webhook may have received the messages after the target, under other IDs.
+            if archived.is_some_and(|settings| settings.get("push").is_some()) {
+                report.add_omission(description);
+            } else {
+                self.report_position(&Consumer::Subscription(name.to_owned()), description, report);
+            }
         }
         for (name, settings) in &mut self.subscriptions {
             let receiver = RECEIVERS.iter().find(|(field, _)| settings.get(field).is_some());
             if let Some((_, receiver)) = receiver
                 && restore.source != restore.target
             {
-                report.warnings.push(format!(
+                report.add_omission(format!(
                     "subscription {name:?} is omitted, because its {receiver} would receive the \
                      messages of a copy"
                 ));
                 continue;
+            }
+            let position = self.positions.get(&Consumer::Subscription(name.clone()));
+            let consumed: u64 = position.into_iter().flat_map(BTreeMap::values).sum();
+            // The archived cluster may have delivered these messages after the target.
+            if settings.get("push").is_some() && consumed < report.archived {
+                report.add_omission(format!(
+                    "the webhook of subscription {name:?} receives its pending messages with new \
+                     values of `webhook-id`, by which it cannot detect duplicates"
+                ));
             }
             drop_missing_dead_letter_queue(live, settings, report).await?;
             report.subscriptions.push(name.clone());
@@ -63,17 +78,37 @@ impl Consumers {
             let Consumer::Group(name) = consumer else { continue };
             let group = live.find(&Path::fill(CONSUMER_GROUP, &[name])?).await?;
             let ConsumerGroup { members, offsets, .. } = group.unwrap_or_default();
-            let obstacle = if offsets.iter().any(|offset| offset.topic == restore.target) {
-                "offsets in the topic, and receives all restored messages as new ones"
+            if offsets.iter().any(|offset| offset.topic == restore.target) {
+                let description = format!(
+                    "consumer group {name:?} has offsets in the topic, and receives all restored \
+                     messages as new ones"
+                );
+                self.report_position(consumer, description, report);
             } else if members.is_empty() {
                 report.consumer_groups.push(name.clone());
-                continue;
             } else {
-                "members, so its offsets are omitted"
-            };
-            report.warnings.push(format!("consumer group {name:?} has {obstacle}"));
+                report.add_omission(format!(
+                    "consumer group {name:?} has members, so its offsets are omitted"
+                ));
+            }
         }
         Ok(())
+    }
+
+    /// Reports a live consumer that keeps its position. That omits nothing if it had consumed nothing.
+    fn report_position(&self, consumer: &Consumer, description: String, report: &mut Report) {
+        if self.has_consumed(consumer) {
+            report.add_omission(description);
+        } else {
+            report.warnings.push(description);
+        }
+    }
+
+    /// Returns true if the consumer had consumed one of the archived messages.
+    fn has_consumed(&self, consumer: &Consumer) -> bool {
+        let mut counts = self.positions.get(consumer).into_iter().flat_map(BTreeMap::values);
+        counts.any(|consumed| *consumed > 0)
+            || matches!(consumer, Consumer::Subscription(name) if self.settled.contains_key(name))
     }
 
     /// Restores the consumers that [`Self::plan`] has selected.
@@ -83,11 +118,14 @@ impl Consumers {
         partitions: &BTreeMap<u32, PartitionCopy>,
         report: &mut Report,
     ) -> Result<()> {
-        let has_consumers = !report.subscriptions.is_empty() || !report.consumer_groups.is_empty();
-        if has_consumers && !partitions.values().all(PartitionCopy::is_contiguous) {
-            let warning = "the restored consumers start at the first message of each partition \
-                           that also has live messages";
-            report.warnings.push(warning.to_owned());
+        let subscriptions = report.subscriptions.iter().cloned().map(Consumer::Subscription);
+        let groups = report.consumer_groups.iter().cloned().map(Consumer::Group);
+        let has_positions =
+            subscriptions.chain(groups).any(|consumer| self.has_consumed(&consumer));
+        if has_positions && !partitions.values().all(PartitionCopy::is_contiguous) {
+            let omission = "the restored consumers start at the first message of each partition \
+                            that also has live messages";
+            report.add_omission(omission.to_owned());
         }
         for name in std::mem::take(&mut report.subscriptions) {
             let created = self.create_subscription(restore, &name, partitions, report).await;
@@ -160,7 +198,7 @@ impl Consumers {
         let request =
             MessageImport::TopicState(TopicImport::Commit { group: group.to_owned(), offsets });
         if let Some(cause) = rejection_of(restore.import(&request).await)? {
-            report.warnings.push(format!(
+            report.add_omission(format!(
                 "the offsets of consumer group {group:?} lack their metadata: {cause}"
             ));
         }
@@ -186,7 +224,7 @@ impl Consumers {
             }
             let request = MessageImport::TopicState(TopicImport::Settle(settled));
             if let Some(cause) = rejection_of(restore.import(&request).await)? {
-                report.warnings.push(format!(
+                report.add_omission(format!(
                     "subscription {name:?} receives some settled messages again: {cause}"
                 ));
                 break;

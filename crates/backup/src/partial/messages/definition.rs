@@ -29,7 +29,7 @@ impl MessageRestore<'_> {
         if let Some(topic) = topic {
             let request = MessageImport::TopicState(TopicImport::Create(topic));
             let Some(cause) = rejection_of(self.import(&request).await)? else { return Ok(()) };
-            report.warnings.push(format!(
+            report.add_omission(format!(
                 "the topic follows the broker's retention rules instead of Kafka's: {cause}"
             ));
         }
@@ -41,7 +41,7 @@ impl MessageRestore<'_> {
         self.put(path, settings, report).await?;
         let request = MessageImport::QueueState(QueueImport::SetSqs(sqs));
         if let Some(cause) = rejection_of(self.import(&request).await)? {
-            report.warnings.push(format!("the SQS tags and attributes are omitted: {cause}"));
+            report.add_omission(format!("the SQS tags and attributes are omitted: {cause}"));
         }
         Ok(())
     }
@@ -65,7 +65,7 @@ impl MessageRestore<'_> {
         let created: Value = put(&settings).await?.json()?;
         let replicas = number(&created, "/replicas") + number(&created, "/config/replicas");
         if replicas != archived {
-            report.warnings.push(format!("the setting `replicas` is {replicas}: {rejection}"));
+            report.add_omission(format!("the setting `replicas` is {replicas}: {rejection}"));
         }
         Ok(())
     }
@@ -77,11 +77,11 @@ impl MessageRestore<'_> {
         archived: &Definition,
         report: &mut Report,
     ) -> Result<()> {
-        let title = format!("{} {:?}", self.noun(), self.target);
+        let title = self.title();
         let differences = differences(self.kind, live, &archived.settings);
         if !differences.is_empty() {
             let archived = Value::Object(differences);
-            report.warnings.push(format!(
+            report.add_omission(format!(
                 "{title} keeps its settings, which are not the archived ones: {archived}"
             ));
         }
@@ -89,7 +89,7 @@ impl MessageRestore<'_> {
             let request = MessageImport::QueueState(QueueImport::CompareSqs(sqs.clone()));
             let call = self.import_call(&request)?;
             if let Some(cause) = rejection_of(self.job.live.read(call).await)? {
-                report.warnings.push(format!("{title} keeps its SQS tags and attributes: {cause}"));
+                report.add_omission(format!("{title} keeps its SQS tags and attributes: {cause}"));
             }
         }
         Ok(())

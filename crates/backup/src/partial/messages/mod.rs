@@ -3,6 +3,7 @@
 //! The IDs that deduplicate the messages derive from the incarnation of the source and from the state of the
 //! target. A second run therefore continues the first, while one after a purge or a deletion starts again.
 
+mod capacity;
 mod consumers;
 mod definition;
 mod routing;
@@ -10,7 +11,7 @@ mod verify;
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use api::broker::{PURGE, QUEUE, TOPIC, TOPIC_PURGE};
 use archive::extract::{
     Item, MessageImport, MessageImportResponse, QUEUE_IMPORT_ROUTE, TOPIC_IMPORT_ROUTE,
@@ -22,13 +23,13 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
+use self::capacity::{Capacity, Sizes};
 use self::consumers::Consumers;
 use self::definition::Definition;
 use self::routing::{Routing, drop_unsafe_options};
 use super::live::{LiveCluster, is_rejection, status};
 use super::report::Report;
 use super::{IfExists, Job};
-use crate::commands::count;
 use crate::progress::Progress;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,6 +77,10 @@ impl MessageRestore<'_> {
         }
     }
 
+    fn title(&self) -> String {
+        format!("{} {:?}", self.noun(), self.target)
+    }
+
     fn path(&self, of_topic: &'static str, of_queue: &'static str) -> Result<Path> {
         let pattern = if self.kind == Kind::Topic { of_topic } else { of_queue };
         Ok(Path::fill(pattern, &[self.target])?)
@@ -83,11 +88,11 @@ impl MessageRestore<'_> {
 
     pub(super) async fn run(&self) -> Result<Report> {
         let Job { live, if_exists, .. } = self.job;
-        let source = self.source.to_owned();
-        let target = self.target.to_owned();
-        let mut report = Report { kind: self.noun(), source, target, ..Report::default() };
-        let (mut definition, mut consumers) = self.survey(&mut report)?;
+        let mut report =
+            self.job.report(self.noun(), self.source.to_owned(), self.target.to_owned());
+        let (mut definition, mut consumers, mut sizes) = self.survey(&mut report)?;
         let settings = &mut definition.settings;
+        sizes.read_stored(settings);
         let mut routing = Routing::take(settings)?;
         let incarnation = settings.as_object_mut().and_then(|fields| fields.remove("incarnation"));
         // The extract of release 0.3.0 lacks the field, but a name has only one queue at a time.
@@ -97,7 +102,9 @@ impl MessageRestore<'_> {
         let existing: Option<Value> = live.find(&path).await?;
         match &existing {
             Some(existing) => {
-                self.check_existing(existing, settings, &mut report)?;
+                let capacity =
+                    Capacity { restore: self, live: existing, archived: settings, sizes: &sizes };
+                Box::pin(capacity.check(&mut report)).await?;
                 self.compare_settings(existing, &definition, &mut report).await?;
             }
             None => {
@@ -107,20 +114,26 @@ impl MessageRestore<'_> {
         }
         if existing.is_some() || is_copy {
             routing.omit(self, &mut report).await?;
+        } else {
+            routing.plan(live, &mut report).await?;
         }
         if self.kind == Kind::Topic {
             consumers.plan(self, existing.as_ref(), &mut report).await?;
         }
-        report.restored = if report.refusal.is_none() { report.archived } else { 0 };
-        if self.job.is_dry_run || report.refusal.is_some() {
+        if !report.approve() {
+            report.deleted = 0;
+            return Ok(report);
+        }
+        report.restored = report.archived;
+        if self.job.is_dry_run {
             return Ok(report);
         }
 
         if existing.is_none() {
             let created = self.create(&path, definition, &mut report).await;
-            created.with_context(|| format!("cannot create {} {:?}", self.noun(), self.target))?;
-        } else if if_exists == IfExists::Replace && report.conflicts > 0 {
-            report.deleted = self.purge().await?;
+            created.with_context(|| format!("cannot create {}", self.title()))?;
+        } else if if_exists == IfExists::Replace {
+            report.deleted = Box::pin(self.clear(&report)).await?;
         }
         let target =
             live.find(&path).await?.context("the target was deleted during the restore")?;
@@ -131,10 +144,11 @@ impl MessageRestore<'_> {
         Ok(report)
     }
 
-    /// Counts the messages, and returns the settings and the consumers.
-    fn survey(&self, report: &mut Report) -> Result<(Definition, Consumers)> {
+    /// Counts the messages, and returns the settings, the consumers and the sizes.
+    fn survey(&self, report: &mut Report) -> Result<(Definition, Consumers, Sizes)> {
         let mut definition = Definition::default();
         let mut consumers = Consumers::default();
+        let mut sizes = Sizes::default();
         let mut items = self.job.extract.items()?;
         let mut item_position = items.position()?;
         while let Some(item) = items.next()? {
@@ -154,78 +168,39 @@ impl MessageRestore<'_> {
                 Item::Position { consumer, partition, consumed } => {
                     consumers.positions.entry(consumer).or_default().insert(partition, consumed);
                 }
-                Item::Messages { count, body_bytes, .. } => {
+                Item::Messages { count, body_bytes, data, .. } => {
+                    sizes.largest_batch_bytes = sizes.largest_batch_bytes.max(data.len());
                     report.archived += count;
                     report.bytes += body_bytes;
                 }
                 Item::Warning(warning) => report.warnings.push(warning),
+                Item::Omission(omission) => report.add_omission(omission),
                 _ => bail!("the extract has an unknown item; use programs of the same release"),
             }
             item_position = items.position()?;
         }
-        Ok((definition, consumers))
+        Ok((definition, consumers, sizes))
     }
 
-    /// Reports the conflicts with a target that exists, and fails if it cannot take the messages.
-    fn check_existing(&self, live: &Value, archived: &Value, report: &mut Report) -> Result<()> {
-        let title = format!("{} {:?}", self.noun(), self.target);
-        report.conflicts = number(live, "/messages") + number(live, "/stats/messages");
-        if report.conflicts > 0 && self.job.if_exists == IfExists::Fail {
-            report.refusal = Some(format!(
-                "{title} has {}; pass --if-exists append or replace, or restore under another name \
-                 with --as",
-                count(report.conflicts, "message")
-            ));
-            return Ok(());
+    /// Purges the target, so that it takes the messages of an earlier run again. Returns the number of
+    /// removed messages.
+    async fn clear(&self, report: &Report) -> Result<u64> {
+        let removed = if report.conflicts > 0 { self.purge().await? } else { 0 };
+        if removed > 0 || self.kind == Kind::Topic || report.archived == 0 {
+            return Ok(removed);
         }
-        if self.job.if_exists == IfExists::Replace {
-            report.deleted = report.conflicts;
+        // The deduplication IDs derive from the queue's count of purged messages, where a later run can
+        // find it. The purge of an empty queue does not change that count.
+        let idempotency_key = client::idempotency_key();
+        let dedup_prefix = idempotency_key.clone();
+        let placeholder =
+            MessageImport::Queue { dedup_prefix, idempotency_key, data: Bytes::new() };
+        match self.import(&placeholder).await {
+            Ok(_) => Ok(self.purge().await?.saturating_sub(1)),
+            // Release 0.4.0 has no placeholder. If it ignores a message, the verification reports that.
+            Err(error) if status(&error) == Some(StatusCode::BAD_REQUEST) => Ok(0),
+            Err(error) => Err(error),
         }
-        let appends = self.job.if_exists == IfExists::Append && report.conflicts > 0;
-        let differs = |field: &&str| live.get(field) != archived.get(field);
-        if self.kind == Kind::Queue {
-            // The live messages may be those of an interrupted run, so they count only if the queue
-            // would drop them.
-            let drops = appends && live["config"]["overflow"] == "drop-oldest";
-            let fits = |unit: &str, needed: u64| {
-                let used = if drops { number(&live["stats"], &format!("/{unit}")) } else { 0 };
-                live["config"]["capacity"][unit].as_u64().is_none_or(|max| used + needed <= max)
-            };
-            ensure!(
-                fits("messages", report.archived) && fits("bytes", report.bytes),
-                "the capacity of {title} is too small for {}; raise it",
-                count(report.archived, "message")
-            );
-            return check_length_limit(&title, live, report);
-        }
-        let partitions = number(live, "/partitions");
-        let needed = number(archived, "/partitions");
-        ensure!(
-            partitions >= needed,
-            "{title} has {}, but the archived topic has {needed}; add partitions, or use --as",
-            count(partitions, "partition")
-        );
-        ensure!(
-            live["partition_stats"].as_array().is_some_and(|up| up.len() as u64 == partitions),
-            "a partition of {title} is down; retry when it has a leader"
-        );
-        if appends && live["compact_by_key"] == true {
-            report.warnings.push(format!(
-                "{title} is compacted, so the restored messages supersede live ones with their keys"
-            ));
-        }
-        if appends && live["retention"]["bytes"].is_u64() {
-            report.warnings.push(format!(
-                "{title} has a size limit, so the restored messages can displace live ones"
-            ));
-        }
-        if ["partitions", "key_hash"].iter().any(differs) {
-            report.warnings.push(format!(
-                "{title} maps keys to other partitions than the archived topic; the restored \
-                 messages keep their partitions"
-            ));
-        }
-        Ok(())
     }
 
     /// Returns the number of removed messages.
@@ -247,8 +222,7 @@ impl MessageRestore<'_> {
 
     async fn import(&self, request: &MessageImport) -> Result<MessageImportResponse> {
         let reply = self.job.live.write(self.import_call(request)?).await;
-        let title = || format!("cannot write to {} {:?}", self.noun(), self.target);
-        Ok(reply.with_context(title)?.json()?)
+        Ok(reply.with_context(|| format!("cannot write to {}", self.title()))?.json()?)
     }
 
     /// Returns an ID that is the same in each run with this source and `state`.
@@ -305,24 +279,6 @@ impl MessageRestore<'_> {
     }
 }
 
-/// Fails if the length limit of a live queue would remove messages to make room for the restored ones.
-fn check_length_limit(title: &str, live: &Value, report: &Report) -> Result<()> {
-    let limit = &live["options"]["length_limit"];
-    // With another overflow rule, the queue rejects the import.
-    if limit["overflow"].as_str().is_some_and(|overflow| overflow != "drop-head") {
-        return Ok(());
-    }
-    for (unit, needed) in [("messages", report.archived), ("bytes", report.bytes)] {
-        let kept = if report.deleted > 0 { 0 } else { number(live, &format!("/stats/{unit}")) };
-        ensure!(
-            limit[unit].as_u64().is_none_or(|max| kept + needed <= max),
-            "the length limit of {title} is too small for {}; raise it, or use --as or --if-exists replace",
-            count(report.archived, "message")
-        );
-    }
-    Ok(())
-}
-
 /// Returns the reason why the broker has rejected a request that release 0.3.0 lacks, if it has.
 fn rejection_of<T>(outcome: Result<T>) -> Result<Option<String>> {
     match outcome {
@@ -349,7 +305,7 @@ async fn drop_missing_dead_letter_queue(
         fields.remove("dead_letter");
         // Without a dead-letter queue, the limit would discard messages.
         fields.remove("max_deliveries");
-        report.warnings.push(format!(
+        report.add_omission(format!(
             "the dead-letter queue {name:?} does not exist, so the settings `dead_letter` and \
              `max_deliveries` are omitted"
         ));

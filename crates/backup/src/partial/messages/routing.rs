@@ -47,19 +47,34 @@ impl Binding {
         Ok(live.find::<Value>(&path).await?.is_some())
     }
 
-    async fn create(&self, live: &LiveCluster, report: &mut Report) -> Result<()> {
+    /// Reports what the live cluster lacks for this binding. Returns true if it can be created.
+    async fn plan(&self, live: &LiveCluster, report: &mut Report) -> Result<bool> {
+        let Self { source, settings, .. } = self;
+        if live.find::<Value>(&Path::fill(EXCHANGE_ROUTE, &[source.as_str()])?).await?.is_some() {
+            return Ok(true);
+        }
+        let Some(exchange) = &self.exchange else {
+            report.add_omission(format!(
+                "the binding {settings} is omitted, because exchange {source:?} does not exist"
+            ));
+            return Ok(false);
+        };
+        if exchange.inputs > 0 {
+            let omitted = count(exchange.inputs, "binding");
+            report.add_omission(format!(
+                "exchange {source:?} is restored without {omitted} from other exchanges"
+            ));
+        }
+        Ok(true)
+    }
+
+    async fn create(&self, live: &LiveCluster) -> Result<()> {
         let source = self.source.as_str();
         let exchange = Path::fill(EXCHANGE_ROUTE, &[source])?;
-        if let Some(AutoDeleteExchange { settings, inputs }) = &self.exchange
+        if let Some(AutoDeleteExchange { settings, .. }) = &self.exchange
             && live.find::<Value>(&exchange).await?.is_none()
         {
             live.write(|client| client.call(Method::PUT, exchange.clone()).json(settings)).await?;
-            if *inputs > 0 {
-                let omitted = count(*inputs, "binding");
-                report.warnings.push(format!(
-                    "exchange {source:?} is restored without {omitted} from other exchanges"
-                ));
-            }
         }
         let path = Path::fill(BINDINGS_ROUTE, &[source])?;
         let bind = |client: &Client| client.call(Method::POST, path.clone()).json(&self.settings);
@@ -84,6 +99,16 @@ impl Routing {
         Ok(Self { bindings: bindings.unwrap_or_default(), capture })
     }
 
+    /// Keeps the bindings that a new target can get, and names the others.
+    pub(super) async fn plan(&mut self, live: &LiveCluster, report: &mut Report) -> Result<()> {
+        for binding in std::mem::take(&mut self.bindings) {
+            if binding.plan(live, report).await? {
+                self.bindings.push(binding);
+            }
+        }
+        Ok(())
+    }
+
     /// Leaves a copy or an existing target as it is, and names what it lacks.
     pub(super) async fn omit(
         &mut self,
@@ -97,7 +122,7 @@ impl Routing {
         for binding in bindings {
             if is_copy || !binding.exists(live).await? {
                 let Binding { source, settings, .. } = binding;
-                report.warnings.push(format!(
+                report.add_omission(format!(
                     "{target} does not get the archived binding {settings} of exchange {source:?}"
                 ));
             }
@@ -106,7 +131,7 @@ impl Routing {
         let path = restore.path(TOPIC_CAPTURE_ROUTE, QUEUE_CAPTURE_ROUTE)?;
         let current = live.find::<Value>(&path).await?.unwrap_or_default();
         if ["subjects", "acknowledge"].into_iter().any(|name| current[name] != capture[name]) {
-            report.warnings.push(format!("{target} does not get the archived capture {capture}"));
+            report.add_omission(format!("{target} does not get the archived capture {capture}"));
         }
         Ok(())
     }
@@ -120,7 +145,7 @@ impl Routing {
         let live = restore.job.live;
         for binding in &self.bindings {
             let Binding { source, settings, .. } = binding;
-            let created = binding.create(live, report).await;
+            let created = binding.create(live).await;
             check(created, &format!("the binding {settings} of exchange {source:?}"), report)?;
         }
         let Some(capture) = &self.capture else { return Ok(()) };
@@ -159,15 +184,15 @@ pub(super) fn drop_unsafe_options(settings: &mut Value, is_copy: bool, report: &
     }
     if !omitted.is_empty() {
         let patch = json!({ "options": omitted });
-        report.warnings.push(format!(
+        report.add_omission(format!(
             "the options that could remove the restored messages are omitted; to set them, PATCH the \
              queue with {patch}"
         ));
     }
     if is_copy && options.remove("dead_letter_exchange").is_some() {
-        let warning = "the option `dead_letter_exchange` is omitted, because the exchange would \
+        let omission = "the option `dead_letter_exchange` is omitted, because the exchange would \
                        receive the messages of a copy";
-        report.warnings.push(warning.to_owned());
+        report.add_omission(omission.to_owned());
         // Without a dead-letter exchange, the limit would discard messages.
         if let Some(fields) = settings.as_object_mut() {
             fields.remove("max_deliveries");

@@ -69,6 +69,11 @@ impl Soak {
             let cluster = format!("--initial-cluster={}={}", member.name(), member.peer_url());
             command.args(["--name", member.name(), &cluster]);
         }
+        // Releases before 0.5.0 suspend nothing by default, and reject the value.
+        let help = run(Command::new(member.program()).args(["restore", "--help"]));
+        if service == Service::Broker && help.contains("`none`") {
+            command.arg("--suspend=none");
+        }
         run(&mut command);
         let mut launch = member.launch();
         let settings = member.settings().lines().filter(|line| !line.starts_with("initial_"));

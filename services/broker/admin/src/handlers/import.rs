@@ -103,7 +103,11 @@ async fn into_queue(
     if idempotency_key.starts_with(char::is_control) {
         return Err(malformed());
     }
-    let batch = QueueBatch::decode(&data).ok_or_else(malformed)?;
+    let batch = if data.is_empty() {
+        QueueBatch::placeholder(&broker)
+    } else {
+        QueueBatch::decode(&data).ok_or_else(malformed)?
+    };
     Ok(Json(import::into_queue(&broker, &queue, &dedup_prefix, idempotency_key, batch).await?))
 }
 

@@ -27,7 +27,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 
 /// Get the suspension
 ///
-/// Returns whether retention and webhooks are suspended, as after `restore --suspend`.
+/// Returns whether retention and webhooks are suspended, as they are after a restore.
 #[utoipa::path(get, path = "/v1/cluster/suspension", tag = "cluster",
     operation_id = "get_suspension",
     responses((status = 200, body = SuspensionResponse, description = "The state.")))]

@@ -37,7 +37,9 @@ pub(super) struct Summary {
     pub(super) skew: Skew,
     pub(super) contents: Contents,
     /// Names the groups that end before `time_ms`.
-    pub(super) warnings: Vec<String>,
+    pub(super) omissions: Vec<String>,
+    /// Names the group that has kept `time_ms` before the end of the input.
+    pub(super) backlog: Option<String>,
 }
 
 pub(super) fn restore(
@@ -70,6 +72,7 @@ pub(super) fn restore(
         let now = if is_extract { restore.time_ms } else { Clock::system().unix_ms() };
         restore.finish(now).await
     })?;
+    plan.check_omissions(&summary.omissions)?;
     directory.commit()?;
     Ok(summary)
 }
@@ -353,10 +356,9 @@ impl<'a> Restore<'a> {
             }
         }
         self.omitted.retain(|old| self.destination.is_restored(*old));
-        let mut warnings = describe_lag(&self.catalog, &self.cut, &self.omitted);
-        if self.until_ms.is_none() {
-            warnings.extend(describe_backlog(&self.catalog, &self.points, self.time_ms));
-        }
+        let omissions = describe_lag(&self.catalog, &self.cut, &self.omitted);
+        let backlog = describe_backlog(&self.catalog, &self.points, self.time_ms)
+            .filter(|_| self.until_ms.is_none());
         for (old, group) in &self.groups {
             if group.log.is_none() {
                 return Err(missing_group(&group.kind).into());
@@ -367,7 +369,8 @@ impl<'a> Restore<'a> {
             self.destination.commit(*old, group.last_final);
         }
         Ok(Summary {
-            warnings,
+            omissions,
+            backlog,
             topics: broker_core::directory::user_topic_count(&self.catalog),
             queues: self.catalog.queues().len(),
             time_ms: self.time_ms,

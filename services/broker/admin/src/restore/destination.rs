@@ -26,6 +26,17 @@ const ABSENT_BROKER: NodeId = NodeId(1);
 pub(super) struct Plan {
     pub(super) scope: Scope,
     pub(super) suspension: Suspension,
+    pub(super) allows_incomplete: bool,
+}
+
+impl Plan {
+    /// Fails if the backup lacks data, unless the operator has accepted that.
+    pub(super) fn check_omissions(&self, omissions: &[String]) -> Result<(), RestoreError> {
+        if omissions.is_empty() || self.allows_incomplete {
+            return Ok(());
+        }
+        Err(RestoreError::Incomplete(omissions.to_vec()))
+    }
 }
 
 /// The groups that the directory gets.

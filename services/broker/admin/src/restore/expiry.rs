@@ -1,4 +1,4 @@
-//! Names the restored data whose time has passed, and which the cluster therefore deletes at its start.
+//! Names the restored data whose time has passed, and which the cluster deletes once retention runs.
 //!
 //! It replays one group at a time, and needs no message body from before the group's snapshot.
 
@@ -152,7 +152,7 @@ impl ExpiryReport {
                 count(self.expired_streams - MAX_NAMED_STREAMS, "more stream")
             );
         }
-        let remedy = format!("empty {} and restore again with --suspend", data_dir.display());
+        let remedy = format!("empty {} and restore again without --suspend", data_dir.display());
         let has_expired = !self.topics.is_empty() || !self.others.is_empty();
         if has_expired && !suspension.retention {
             telemetry::note!("to keep this data, {remedy}");

@@ -38,7 +38,8 @@ const USAGE: u8 = 2;
 /// Create a data directory from a backup
 ///
 /// The directory belongs to a new cluster. With --initial-cluster, it gets only the replicas of one of
-/// several brokers. Otherwise the cluster has one broker, which can have any name.
+/// several brokers. Otherwise the cluster has one broker, which can have any name. It starts with
+/// retention and webhooks suspended.
 #[derive(Debug, Parser)]
 #[command(name = "restore", bin_name = "quartet-broker restore", version = chassis::VERSION)]
 struct Options {
@@ -52,11 +53,16 @@ struct Options {
     data_dir: PathBuf,
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// Start the cluster with retention, webhooks or both suspended, until `quartet broker resume`.
-    /// Retention includes all expiry that deletes data. Without a value: all
-    #[arg(long, value_name = "ACTIVITY", value_parser = SUSPENDABLE.to_vec(), ignore_case = true)]
+    /// Activities that stay suspended until `quartet broker resume`, so that a copy of a running cluster
+    /// calls no webhook and keeps its expired data. Retention includes all expiry that deletes data.
+    /// Pass `none` if the cluster replaces the original
+    #[arg(long, value_name = "ACTIVITY", ignore_case = true, default_value = "all")]
+    #[arg(value_parser = [SUSPENDABLE, &["none"]].concat())]
     #[arg(num_args = 0..=1, value_delimiter = ',', default_missing_value = "all")]
     suspend: Vec<String>,
+    /// Restore even if the backup lacks some or all messages of a partition, queue or stream group
+    #[arg(long)]
+    allow_incomplete: bool,
 }
 
 impl Options {
@@ -65,8 +71,13 @@ impl Options {
             Some(cluster) => Scope::Share(cluster),
             None => self.replay.extract.as_deref().map_or(Ok(Scope::All), extract_plan::scope)?,
         };
+        if matches!(scope, Scope::Extract(_)) {
+            // A passive broker has no activities, and `restore-into` decides on the lagging groups.
+            return Ok(Plan { scope, suspension: Suspension::default(), allows_incomplete: true });
+        }
         let changes = self.suspend.iter().filter_map(|name| SuspensionChange::of(name, true));
-        Ok(Plan { scope, suspension: changes.fold(Suspension::default(), Suspension::changed) })
+        let suspension = changes.fold(Suspension::default(), Suspension::changed);
+        Ok(Plan { scope, suspension, allows_incomplete: self.allow_incomplete })
     }
 }
 
@@ -82,6 +93,8 @@ enum RestoreError {
         "a broker has a log per partition and queue, and no single position; restore to a time"
     )]
     Position,
+    #[error("{}; pass --allow-incomplete to restore the rest", .0.join("; "))]
+    Incomplete(Vec<String>),
     #[error("invalid --initial-cluster: {0}")]
     Cluster(String),
     #[error(transparent)]
@@ -106,8 +119,11 @@ pub(crate) fn run(arguments: &[String], extract: fn(Extraction) -> ExitCode) -> 
     let options = match Options::try_parse_from(arguments.iter().skip(1)) {
         Ok(options) => options,
         Err(error) => {
-            let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
+            return match error.print() {
+                _ if error.use_stderr() => ExitCode::from(USAGE),
+                Ok(()) => ExitCode::SUCCESS,
+                Err(_) => ExitCode::FAILURE,
+            };
         }
     };
     restore(&options, extract).unwrap_or_else(|error| {
@@ -137,8 +153,12 @@ fn restore(
         return Ok(ExitCode::SUCCESS);
     }
     let summary = archive_stream::restore(io::stdin().lock(), replay, &plan, data_dir)?;
-    for warning in &summary.warnings {
-        telemetry::note!("warning: {warning}");
+    // `restore-into` takes each warning for an omission.
+    for omission in &summary.omissions {
+        telemetry::note!("warning: {omission}");
+    }
+    if let Some(backlog) = &summary.backlog {
+        telemetry::note!("{backlog}");
     }
     let archive_stream::Summary { time_ms, skew, .. } = summary;
     if let Some(file) = replay.extract.clone() {
@@ -181,7 +201,7 @@ fn report_archive(summary: &archive_stream::Summary) {
 }
 
 fn report(summary: &BackupSummary) {
-    let BackupSummary { taken_ms, topics, queues, stale, missing, .. } = summary;
+    let BackupSummary { taken_ms, topics, queues, stale, .. } = summary;
     let topics = count(*topics, "topic");
     let queues = count(*queues, "queue");
     let taken = rfc3339(*taken_ms);
@@ -189,8 +209,8 @@ fn report(summary: &BackupSummary) {
     if *stale {
         telemetry::note!("warning: the backup is stale and may lack acknowledged writes");
     }
-    for group in missing {
-        telemetry::note!("warning: {group} is empty, because the backup lacks its messages");
+    for omission in snapshot_file::omissions(summary) {
+        telemetry::note!("warning: {omission}");
     }
 }
 

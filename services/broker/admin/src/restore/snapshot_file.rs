@@ -25,6 +25,7 @@ pub(super) fn restore(
 ) -> Result<(BackupSummary, Contents), RestoreError> {
     let file = File::open(from).map_err(FormatError::Io)?;
     let (mut reader, summary) = Reader::open(BufReader::new(file))?;
+    plan.check_omissions(&omissions(&summary))?;
     let runtime = runtime()?;
     let target = RestoreTarget::prepare(data_dir)?;
     let catalog = read_catalog(&mut reader)?;
@@ -37,6 +38,12 @@ pub(super) fn restore(
     })?;
     target.commit()?;
     Ok((summary, contents))
+}
+
+/// Returns one line for each group that had no reachable replica during the backup.
+pub(super) fn omissions(summary: &BackupSummary) -> Vec<String> {
+    let describe = |group| format!("{group} is empty, because the backup lacks its messages");
+    summary.missing.iter().map(describe).collect()
 }
 
 fn read_catalog(reader: &mut FileReader) -> Result<Catalog, FormatError> {

@@ -177,33 +177,34 @@ pub async fn queue(
              their source exists during the restore and all brokers run 0.4.0 or later"
         )))?;
     }
-    for warning in group.local(|machine: &mut QueueMachine| omitted_state(&machine.state)).await? {
-        writer.write(&Item::Warning(warning))?;
+    for item in group.local(|machine: &mut QueueMachine| omitted_state(&machine.state)).await? {
+        writer.write(&item)?;
     }
     Ok(())
 }
 
 /// Describes the delivery state of a queue, which a restore omits.
-fn omitted_state(queue: &Queue) -> Vec<String> {
-    let mut warnings = Vec::new();
+fn omitted_state(queue: &Queue) -> Vec<Item> {
+    let mut items = Vec::new();
     let messages = queue.messages_from(MessageId(0));
     let delivered = messages.filter(|(id, _)| queue.dispatcher().attempts(id.0) > 0).count();
     if delivered > 0 {
-        warnings.push(format!(
+        items.push(Item::Warning(format!(
             "the messages that were in flight or had failed ({delivered}) are ready, and their delivery \
              counts start again"
-        ));
+        )));
     }
     let blocked = queue.blocked_dead_letters();
     if blocked > 0 {
-        warnings.push(format!(
+        items.push(Item::Warning(format!(
             "the dead letters that their destination had refused ({blocked}) are ready messages"
-        ));
+        )));
     }
     if queue.task().is_some() {
-        warnings.push("the running redrive task is not restored; start it again".to_owned());
+        let omission = "the running redrive task is not restored; start it again";
+        items.push(Item::Omission(omission.to_owned()));
     }
-    warnings
+    items
 }
 
 /// Writes the committed messages of a topic, and the positions of its consumers.
@@ -326,7 +327,7 @@ async fn subscriptions(
         let Some(state) = state else { continue };
         let redriven = state.redriven().len();
         if redriven > 0 {
-            writer.write(&Item::Warning(format!(
+            writer.write(&Item::Omission(format!(
                 "the dead letters that were redriven to subscription `{name}` in partition \
                  {partition} ({redriven}) are not delivered again"
             )))?;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use api::broker::CORRELATION_ID;
 use archive::extract::{BATCH_LEN, MessageImportResponse};
+use bytes::Bytes;
 use erased::boxed;
 use messaging::config::Start;
-use messaging::frame::{self, DeadLetterNote, Record, Records};
-use messaging::ids::{Name, stable_hash};
+use messaging::frame::{self, DeadLetterNote, Envelope, Record, Records};
+use messaging::ids::{MessageId, Name, stable_hash};
 use messaging::partition::Producer;
 use messaging::queue::{Outgoing, QueueCommand, Source, deferral};
 use serde::de::DeserializeOwned;
@@ -57,6 +58,21 @@ impl QueueBatch {
         let (jobs, rest) = decode(data)?;
         let (extensions, _rest) = decode::<JobExtension>(rest).unwrap_or_default();
         Some(Self { jobs, extensions })
+    }
+
+    /// Returns a batch with one empty message that is not due for a year.
+    pub fn placeholder(broker: &Broker) -> Self {
+        const DELAY_MS: u64 = 365 * 86_400_000;
+        let job = ExtractedJob {
+            id: MessageId(0),
+            priority: 0,
+            due_ms: broker.node.time.wall_ms() + DELAY_MS,
+            ttl_ms: None,
+            record: Record { envelope: Envelope::default(), body: Bytes::new() },
+        };
+        // The TTL of the queue starts only when a deferred message is due.
+        let extension = JobExtension { is_deferred: true, ..JobExtension::default() };
+        Self { jobs: vec![job], extensions: vec![extension] }
     }
 }
 

@@ -28,6 +28,8 @@ const BINDINGS: &str = "bindings";
 const CAPTURE: &str = "capture";
 /// The field beside the settings that tells a queue from earlier and later ones of the same name.
 const INCARNATION: &str = "incarnation";
+/// The field beside the settings that has the size of a queue's messages, as its capacity counts it.
+const STORED_BYTES: &str = "stored_bytes";
 
 /// Fills the extract from a broker that was started passively.
 pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractResult {
@@ -93,12 +95,12 @@ fn write_subscriptions(
         if let (Some(push), Some(stored)) = (&mut spec.push, &subscription.entry.push) {
             push.secret = Some(sign::encode(&stored.secret.0));
             if stored.paused.is_some() {
-                writer.write(&Item::Warning(format!(
+                writer.write(&Item::Omission(format!(
                     "the webhook of subscription `{name}` was paused, but a restored webhook runs"
                 )))?;
             }
             if stored.secrets(broker.node.now_ms()).count() > 1 {
-                writer.write(&Item::Warning(format!(
+                writer.write(&Item::Omission(format!(
                     "the previous webhook secret of subscription `{name}` is not restored"
                 )))?;
             }
@@ -121,6 +123,7 @@ async fn write_queue(
     let view = queues::view(broker, &queue.name).await.map_err(detail)?;
     let directory = broker.node.directory();
     let mut document = serde_json::to_value(&view.response.queue.config)?;
+    document[STORED_BYTES] = json!(view.response.queue.stats.bytes);
     // A `PUT` accepts such a name or TTL only with this field.
     let needs_options = queue.name.is_extended() || queue.entry.config.ttl_ms == Some(0);
     if needs_options || view.options.is_some() {
@@ -178,10 +181,10 @@ fn bindings(
     Ok(Value::Array(documents))
 }
 
-/// Warns of AMQP arguments whose types JSON lacks.
+/// Reports the AMQP arguments whose types JSON lacks.
 fn check_types(typed: &Arguments, owner: &str, writer: &mut ExtractWriter) -> ExtractResult {
     if arguments::from_json(&arguments::to_json(typed)) != *typed {
-        writer.write(&Item::Warning(format!(
+        writer.write(&Item::Omission(format!(
             "the decimals, timestamps and byte arrays among the arguments of {owner} are restored as \
              numbers and text"
         )))?;

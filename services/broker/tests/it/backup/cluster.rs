@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use simulator::World;
 
-use super::{SNAPSHOT, payloads, restore, restore_into, start_cluster_of_one};
+use super::{SNAPSHOT, payloads, restore, restore_into, restore_with, start_cluster_of_one};
 use crate::cluster_fixture::Cluster;
 use crate::requests::SendRequest as _;
 use crate::server::{Broker, problem};
@@ -69,7 +69,10 @@ fn lone_survivor_gives_only_stale_backup_that_names_missing_groups() {
         assert_eq!(stale.headers()["x-backup-missing"], "2");
 
         let dir = tempfile::tempdir().unwrap();
-        let report = restore_into(&stale.bytes().await.unwrap(), dir.path()).unwrap();
+        let backup = stale.bytes().await.unwrap();
+        let error = restore_into(&backup, dir.path()).unwrap_err();
+        assert!(error.contains("is empty") && error.contains("--allow-incomplete"), "{error}");
+        let report = restore_with(&backup, dir.path(), &["--allow-incomplete"]).unwrap();
         cluster.stop().await;
         let restored = Broker::start_in(dir, broker::Config::default()).await;
         for queue in UNREPLICATED.into_iter().chain(["shared"]) {

@@ -9,6 +9,7 @@ mod exchanges;
 mod extended;
 mod files;
 mod gaps;
+mod import;
 mod purged;
 mod queue_options;
 mod shares;
@@ -37,12 +38,12 @@ async fn download(broker: &Broker) -> Vec<u8> {
     start_download(broker).await.bytes().await.unwrap().to_vec()
 }
 
-/// Runs `quartet-broker restore`. Both results hold its stderr.
+/// Runs `quartet-broker restore` for a cluster that replaces the original. Both results hold its stderr.
 fn restore_into(backup: &[u8], data_dir: &Path) -> Result<String, String> {
-    restore_with(backup, data_dir, &[])
+    restore_with(backup, data_dir, &["--suspend=none"])
 }
 
-/// Like [`restore_into`], with further options. With `--archive-stream`, the backup is such a stream.
+/// Like [`restore_into`], with these options. With `--archive-stream`, the backup is such a stream.
 fn restore_with(backup: &[u8], data_dir: &Path, options: &[&str]) -> Result<String, String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), backup).unwrap();

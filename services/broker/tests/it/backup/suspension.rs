@@ -46,7 +46,7 @@ async fn expired_backup(endpoint: &Endpoint) -> Vec<u8> {
 async fn restore_names_expired_data_and_webhooks() {
     let backup = expired_backup(&Endpoint::start(&[], OK).await).await;
     let dir = tempfile::tempdir().unwrap();
-    let report = restore_with(&backup, dir.path(), &[]).unwrap();
+    let report = restore_with(&backup, dir.path(), &["--suspend=none"]).unwrap();
     for expired in ["1 message of topic `t`", "1 message of queue `q`", "stream `"] {
         assert!(report.contains(&format!("expires at the start: {expired}")), "{report}");
     }
@@ -55,10 +55,10 @@ async fn restore_names_expired_data_and_webhooks() {
 }
 
 #[tokio::test]
-async fn suspended_broker_deletes_and_calls_nothing_until_resumed() {
+async fn restored_broker_deletes_and_calls_nothing_until_resumed() {
     let endpoint = Endpoint::start(&[], OK).await;
     let dir = tempfile::tempdir().unwrap();
-    restore_with(&expired_backup(&endpoint).await, dir.path(), &["--suspend"]).unwrap();
+    restore_with(&expired_backup(&endpoint).await, dir.path(), &[]).unwrap();
     let broker = Broker::start_in(dir, Config::default()).await;
     publish(&broker, "t", "new").await;
     publish(&broker, "hooks", "event").await;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::gaps::purge_and_compact;
 use super::{Archive, Endpoint, restore_into, separate_in_time};
-use crate::backup::{SNAPSHOT, payloads};
+use crate::backup::{SNAPSHOT, payloads, restore_with};
 use crate::cluster_fixture::Cluster;
 use crate::poll::eventually;
 use crate::requests::SendRequest as _;
@@ -31,11 +31,26 @@ async fn catch_up_with_lag(archive: &mut Archive, endpoint: &impl Endpoint) {
     .await;
 }
 
-/// Returns the restored broker and the output of the restore.
+/// Returns the restored broker and the output of the restore. Checks that only a restore without a
+/// warning succeeds by default.
 async fn restore(archive: &Archive, until_ms: Option<u64>) -> (Broker, String) {
     let dir = tempfile::tempdir().unwrap();
     let option = until_ms.map(|until_ms| format!("--until-ms={until_ms}"));
-    let report = restore_into(&archive.stream(), option.as_deref(), dir.path()).unwrap();
+    let report = match restore_into(&archive.stream(), option.as_deref(), dir.path()) {
+        Ok(report) => {
+            assert!(!report.contains("warning"), "{report}");
+            report
+        }
+        Err(error) => {
+            assert!(error.contains("pass --allow-incomplete"), "{error}");
+            assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+            let mut options = vec!["--archive-stream", "--allow-incomplete"];
+            options.extend(option.as_deref());
+            let report = restore_with(&archive.stream(), dir.path(), &options).unwrap();
+            assert!(report.contains("warning"), "{report}");
+            report
+        }
+    };
     (Broker::start_in(dir, Config::default()).await, report)
 }
 

@@ -8,9 +8,7 @@ mod routing;
 mod shares;
 
 use std::collections::BTreeMap;
-use std::io::{Seek as _, Write as _};
 use std::path::Path;
-use std::process::Command;
 
 use archive::lag::Omissions;
 use archive::{BASE_ROUTE, BaseRequest, CHANGES_ROUTE, ChangesRequest, Checkpoint, Frame, Start};
@@ -19,6 +17,7 @@ use chassis::clock::Clock;
 use reqwest::{Method, RequestBuilder, Response};
 use tempfile::TempDir;
 
+use super::restore_with;
 use crate::cluster_fixture::Cluster;
 use crate::poll::eventually;
 use crate::requests::SendRequest as _;
@@ -184,12 +183,7 @@ async fn until_time(time_ms: u64) {
 
 /// Runs `quartet-broker restore --archive-stream`. Both results hold its stderr.
 fn restore_into(stream: &[u8], option: Option<&str>, data_dir: &Path) -> Result<String, String> {
-    let mut input = tempfile::tempfile().unwrap();
-    input.write_all(stream).unwrap();
-    input.rewind().unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quartet-broker"));
-    command.args(["restore", "--archive-stream", "--data-dir"]).arg(data_dir).args(option);
-    let output = command.stdin(input).output().unwrap();
-    let stderr = String::from_utf8(output.stderr).unwrap();
-    if output.status.success() { Ok(stderr) } else { Err(stderr) }
+    let options: Vec<_> =
+        ["--archive-stream", "--suspend=none"].into_iter().chain(option).collect();
+    restore_with(stream, data_dir, &options)
 }

@@ -59,7 +59,7 @@ async fn members_agree_only_on_same_point_and_options() {
 
     assert_eq!(digest(&archive, &["--name=b", &until]), first);
     assert_ne!(digest(&archive, &["--name=b"]), first);
-    for option in ["--suspend", "--initial-cluster-token=drill"] {
+    for option in ["--suspend=none", "--initial-cluster-token=drill"] {
         assert_ne!(digest(&archive, &["--name=b", &until, option]), first, "{option}");
     }
 }
