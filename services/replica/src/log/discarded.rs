@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use replication::{Entry, Hash, Position, discarded, wire};
 use storage::{FileSystem as _, RealFileSystem};
@@ -31,11 +32,17 @@ pub(crate) struct Page {
 pub(crate) struct Discarded {
     dir: PathBuf,
     count: Arc<AtomicU64>,
+    /// `entries` is from an earlier process, whose last sync may have failed.
+    needs_rewrite: Arc<AtomicBool>,
 }
 
 impl Discarded {
     pub(crate) fn open(data_dir: &Path) -> io::Result<Self> {
-        let discarded = Self { dir: data_dir.join("discarded"), count: Arc::default() };
+        let discarded = Self {
+            dir: data_dir.join("discarded"),
+            count: Arc::default(),
+            needs_rewrite: Arc::default(),
+        };
         for path in discarded.files()? {
             let hashes: BTreeSet<_> = load(&path)?.entries.iter().map(|entry| entry.hash).collect();
             discarded.count.fetch_add(hashes.len() as u64, Ordering::Relaxed);
@@ -45,6 +52,7 @@ impl Discarded {
             // Truncate an entry that a crash tore. It is still in the log and will be saved again.
             let intact_bytes = load(&path)?.intact_bytes;
             OpenOptions::new().write(true).open(&path)?.set_len(intact_bytes)?;
+            discarded.needs_rewrite.store(true, Ordering::Relaxed);
         }
         Ok(discarded)
     }
@@ -64,6 +72,9 @@ impl Discarded {
         }
         RealFileSystem.create_dir_all(&self.dir)?;
         let path = self.dir.join("entries");
+        if self.needs_rewrite.swap(false, Ordering::Relaxed) && path.exists() {
+            rewrite(&path)?;
+        }
         if path.metadata().is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
             std::fs::rename(&path, self.unused_archive_name())?;
         }
@@ -131,6 +142,14 @@ impl Discarded {
         let next = if end.is_some() { found.keys().next_back().copied() } else { None };
         Ok(Page { entries: found.into_values().flat_map(BTreeMap::into_values).collect(), next })
     }
+}
+
+/// Writes a file again, and syncs it. After a failed fsync, its end may be only in the page cache, and
+/// the hole on the disk would hide every entry that follows it.
+fn rewrite(path: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    file.write_all_at(&std::fs::read(path)?, 0)?;
+    file.sync_data()
 }
 
 /// Edits have no meaning without the state that the node discards with them.

@@ -10,7 +10,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -24,6 +24,8 @@ const END: u8 = 3;
 const END_BYTES: usize = 1 + 8 + 4;
 const CLEAR: u8 = 4;
 const CLEAR_BYTES: usize = 1 + 8;
+/// The size of the first read of a journal that is probably empty.
+const FIRST_CHUNK_BYTES: usize = 4096;
 /// The distance between two consecutive batches that is still plausible. Each flush and each
 /// compaction also takes a sequence number.
 const MAX_SEQUENCE_STEP: u64 = 8;
@@ -81,6 +83,34 @@ pub(super) fn truncate(dir: &Path) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(&path)?;
     file.set_len(intact_len as u64)?;
     file.sync_all()
+}
+
+/// Writes the intact batches of the active journal again, and syncs them.
+///
+/// After a failed fsync, Linux keeps the unwritten pages in its cache and marks them clean. fjall would
+/// recover batches that are not on the disk, and the node would then compact the log that has them.
+pub(super) fn rewrite(dir: &Path) -> io::Result<()> {
+    if !dir.try_exists()? {
+        return Ok(());
+    }
+    let Some(path) = newest(dir)? else { return Ok(()) };
+    let file = OpenOptions::new().read(true).write(true).open(path)?;
+    let mut journal = Vec::new();
+    // The journal is preallocated with a hole, so read only as far as its batches may go.
+    let mut intact = 0;
+    loop {
+        let chunk_bytes = journal.len().max(FIRST_CHUNK_BYTES);
+        let read = (&file).take(chunk_bytes as u64).read_to_end(&mut journal)?;
+        intact += intact_len(&journal[intact..]);
+        if read == 0 || journal.get(intact).is_some_and(|tag| *tag != START) {
+            break;
+        }
+    }
+    if intact == 0 {
+        return Ok(());
+    }
+    file.write_all_at(&journal[..intact], 0)?;
+    file.sync_data()
 }
 
 /// Empties the journals of a closed database, all of whose batches are in tables. The active file
@@ -209,6 +239,18 @@ mod tests {
         truncate(dir.path()).unwrap();
         let store = Store::open(dir.path(), "g").unwrap();
         assert_eq!(store.applied().head.index().0, BATCHES);
+    }
+
+    #[test]
+    fn rewrite_writes_batches_again_and_changes_no_byte() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = written(dir.path());
+        let before = fs::read(&path).unwrap();
+        let file = OpenOptions::new().write(true).open(&path).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        rewrite(dir.path()).unwrap();
+        assert_ne!(file.metadata().unwrap().modified().unwrap(), std::time::UNIX_EPOCH);
+        assert!(fs::read(&path).unwrap() == before);
     }
 
     #[test]

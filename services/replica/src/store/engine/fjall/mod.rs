@@ -123,6 +123,13 @@ impl OpenDatabase {
     ) -> Result<(Self, Metadata)> {
         integrity::check_keyspaces(dir)?;
         directories::sync_manifests(dir)?;
+        match journal::rewrite(dir) {
+            // A copy-on-write file system needs space for this, and the node must start on a full disk.
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+                tracing::warn!(%error, "cannot rewrite the engine journal");
+            }
+            rewritten => rewritten.map_err(io_error("rewrite the engine journal in", dir))?,
+        }
         // Stay within the descriptors that connections leave free. fjall's default is 900.
         let open_tables = (client::descriptors::limit() / 16).clamp(10, 900);
         let open = || {
