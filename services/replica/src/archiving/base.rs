@@ -16,10 +16,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::format::{Content, FRAME_BYTES, GroupCursor, GroupData, PART, VALUE_PART_BYTES};
 use super::{Frames, no_history, start};
 use crate::blocking;
-use crate::driver::table_key;
 use crate::replica::ReplicaHandle;
 use crate::store::ancestors;
 use crate::store::engine::{EngineError, Snapshot};
+use crate::store::slot_table::table_key;
 
 /// Capacity of the queue between the reader thread and the response body.
 const FRAMES_MAX: usize = 2;

@@ -3,6 +3,7 @@
 //! The survivor commits its whole log and starts a new history on top of it, with a new identity and
 //! an epoch that the old group never reached. Surviving versions and session tokens stay valid, and
 //! those of lost writes never match. Old members stop when they learn that their history is replaced.
+//! A group of a sharded store compares its slots with the other groups before it serves them.
 //!
 //! **Invariant:** the manifest records the flag last, so a crash in between repeats the procedure
 //! before any write is accepted.
@@ -26,7 +27,7 @@ use crate::peer::report::{Reply, query_all};
 use crate::peer::rpc::Members;
 use crate::store::apply::BATCH_MAX;
 use crate::store::engine::{Applied, DecodedEntry, Engine, EngineError};
-use crate::store::{ancestors, member_list};
+use crate::store::{ancestors, member_list, slot_table};
 
 /// Lower bound on the distance to the highest epoch that the survivor knows. The lost members may
 /// have started later epochs.
@@ -203,6 +204,9 @@ fn start_new_history(
     let head = Head { position, hash: history };
     engine.loaded(Applied { head, history: Some(history), epochs }).map_err(engine_error)?;
     member_list::remove(&engine).map_err(engine_error)?;
+    if !config.replication.groups.is_empty() {
+        slot_table::suspend(&engine).map_err(engine_error)?;
+    }
     record_ancestors(&engine, &dir).map_err(engine_error)?;
     restart_log(&log, position)?;
 

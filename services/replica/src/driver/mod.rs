@@ -93,7 +93,7 @@ use self::replica::ReplicaState;
 pub(crate) use self::roles::{RoleChange, Switchover};
 pub(crate) use self::size_limit::is_over_limit;
 use self::slots::SlotTables;
-pub(crate) use self::slots::{SlotCommand, claim_key, table_key};
+pub(crate) use self::slots::{SlotCommand, claim_key};
 use self::wait_queues::WaitQueues;
 
 type Result<T, E = DriverError> = std::result::Result<T, E>;

@@ -14,6 +14,7 @@ use super::Driver;
 use super::primary::write_error;
 use crate::config::Replication;
 use crate::store::engine::{DecodedEntry, Engine, EngineError};
+use crate::store::slot_table::table_key;
 use crate::store::tail::Tail;
 use crate::write::{AcceptedWrite, Outcome, WriteError};
 
@@ -28,6 +29,8 @@ pub(crate) enum SlotCommand {
     Bootstrap(Box<Table>),
     /// Takes over the slots that no group owns, given the tables of all groups.
     Adopt(Vec<Table>),
+    /// Ends the suspension after a forced recovery, given the tables of all groups.
+    Resume(Vec<(String, Table)>),
     /// Schedules imports from other groups.
     ScheduleImports(Vec<Arrival>),
     /// Cancels the scheduled imports.
@@ -54,11 +57,6 @@ impl SlotCommand {
     pub(crate) const fn barrier() -> Self {
         Self::Reconcile { to: String::new() }
     }
-}
-
-/// Returns the key under which the slot table is stored.
-pub(crate) fn table_key() -> Bytes {
-    Space::Slots.key(b"table")
 }
 
 /// Returns the key under which a restore stores the group's claim on slots.
@@ -213,6 +211,7 @@ impl Driver {
             SlotCommand::Bootstrap(first) if table.is_new() => *first,
             SlotCommand::Bootstrap(_) => return Err(Refused::Mine.into()),
             SlotCommand::Adopt(all) => table.adopt(&all)?,
+            SlotCommand::Resume(all) => table.resume(&self.config.replication.group, &all)?,
             SlotCommand::ScheduleImports(arrivals) => table.expect(arrivals)?,
             SlotCommand::Cancel => table.cancel_arrivals(),
             SlotCommand::Transfer { token } => {

@@ -198,7 +198,8 @@ fn planned(arrival: &Arrival, to: &str) -> SlotMove {
         (status = 400, body = ProblemDetails,
             description = "The slot list or the group name is invalid."),
         (status = 409, body = ProblemDetails,
-            description = "The slots are already moving, or the store is not sharded."),
+            description = "The slots are already moving or have no owner, or the store is not \
+                           sharded."),
         (status = 503, body = ProblemDetails, description = "A group has no primary.")
     )
 )]
@@ -235,7 +236,9 @@ pub(super) async fn move_slots(
         } => {
             let slots: SlotSet =
                 slots.parse().map_err(|error| input::invalid(&format!("{error}")))?;
-            moves_to(&to, &slots, holdings(&replica, groups))
+            let holdings = holdings(&replica, groups);
+            check_owned(&slots, &holdings)?;
+            moves_to(&to, &slots, holdings)
         }
         _ => {
             return Err(input::invalid(
@@ -252,6 +255,19 @@ struct RequestedMove {
     from: String,
     to: String,
     slots: SlotSet,
+}
+
+/// Rejects a move that would leave out some of `slots`, because no group is known to own them.
+fn check_owned(slots: &SlotSet, holdings: &[Holding]) -> Result<()> {
+    let unowned = holdings.iter().fold(*slots, |rest, holding| rest.without(&holding.slots));
+    if unowned.is_empty() {
+        return Ok(());
+    }
+    let detail = format!(
+        "no group is known to own the slots {unowned}, which may be moving; check GET /v1/slots \
+         and retry"
+    );
+    Err(Problem::new(Code::Conflict, detail))
 }
 
 /// Returns one move for each other group that owns some of `slots`.

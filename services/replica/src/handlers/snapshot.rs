@@ -33,7 +33,6 @@ use super::input::{invalid, request_deadline};
 use super::item::{in_wall_time, item};
 use super::openapi::GroupParameter;
 use crate::blocking;
-use crate::driver::table_key;
 use crate::encoding::element_line::{ElementLine, HeaderLine};
 use crate::encoding::to_wire;
 use crate::replica::ReplicaHandle;
@@ -41,6 +40,7 @@ use crate::replica::backup::LocalState;
 use crate::replica::collections::{compact_record, omitted_content_type, stored_value};
 use crate::store::elements::CollectionRecords;
 use crate::store::engine::{EngineError, Snapshot};
+use crate::store::slot_table::table_key;
 
 /// Capacity of the queue between the reader thread and the response body.
 const CHUNKS_MAX: usize = 2;

@@ -16,12 +16,12 @@ use tokio::time::timeout_at;
 
 use crate::blocking;
 use crate::config::Role;
-use crate::driver::table_key;
 use crate::log::edits::without_edits;
 use crate::peer::{PeerError, pieces};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::ReadError;
 use crate::store::engine::{EngineError, Records, Snapshot};
+use crate::store::slot_table::table_key;
 
 /// Path on the peer listener.
 pub(crate) const EXPORT: &str = "/peer/v1/slots/records";

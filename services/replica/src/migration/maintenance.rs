@@ -26,6 +26,8 @@ const COVERAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 enum Work {
     /// Log the first slot table of this group.
     Bootstrap,
+    /// Compare the slots with the other groups after a forced recovery.
+    Resume,
     /// Take over slots from another group.
     Import(Arrival),
     /// Delete the records of these slots, which have moved away.
@@ -85,6 +87,9 @@ fn next_work(view: &View, groups: &Groups) -> Option<Work> {
     if table.is_new() && (groups.is_first() || is_restored()) {
         return Some(Work::Bootstrap);
     }
+    if table.is_suspended() {
+        return Some(Work::Resume);
+    }
     if let Some(arrival) = table.arrivals().first() {
         return Some(Work::Import(arrival.clone()));
     }
@@ -95,6 +100,7 @@ fn next_work(view: &View, groups: &Groups) -> Option<Work> {
 async fn execute(replica: &ReplicaHandle, groups: &Groups, work: Work) {
     let result = match work {
         Work::Bootstrap => bootstrap(replica, groups).await,
+        Work::Resume => resume(replica).await,
         Work::Import(arrival) => return import(replica, groups, arrival).await,
         Work::Sweep(slots) => clean_up(replica, &slots).await,
     };
@@ -125,6 +131,16 @@ async fn bootstrap(replica: &ReplicaHandle, groups: &Groups) -> Result<()> {
     let table = initial_table(groups.me(), &ownerships)?;
     tracing::info!(slots = %table.mine(), "taking initial ownership of slots");
     propose(replica, SlotCommand::Bootstrap(Box::new(table))).await?;
+    Ok(())
+}
+
+/// Resumes the slots that no other group has received since the survivor of a forced recovery last
+/// replicated.
+async fn resume(replica: &ReplicaHandle) -> Result<()> {
+    let states = replica.collect_tables().await?.into_iter();
+    let tables = states.map(|(name, state)| (name, state.table)).collect();
+    propose(replica, SlotCommand::Resume(tables)).await?;
+    tracing::info!("compared the slots with the other groups after the forced recovery");
     Ok(())
 }
 

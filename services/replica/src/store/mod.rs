@@ -11,6 +11,7 @@ pub(crate) mod engine;
 pub(crate) mod idempotency;
 pub(crate) mod member_list;
 pub(crate) mod repair;
+pub(crate) mod slot_table;
 pub(crate) mod tail;
 pub(crate) mod unapplied;
 pub(crate) mod verify;

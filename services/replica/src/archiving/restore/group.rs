@@ -12,10 +12,10 @@ use super::key_filter::KeyFilter;
 use super::slots::SlotCopies;
 use super::{ArchiveError, Result};
 use crate::archiving::format::{ArchivedEntry, Content};
-use crate::driver::table_key;
 use crate::log::edits;
 use crate::log::parts::LeadingParts;
 use crate::store::engine::Applied;
+use crate::store::slot_table::table_key;
 
 /// The last write that a restore includes.
 #[derive(Clone, Debug)]

@@ -1,5 +1,7 @@
 //! The slot table: a group's replicated record of slot ownership.
 
+mod suspension;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -12,6 +14,10 @@ use crate::mutants::{self, Mutant};
 const ARRIVALS_MAX: usize = 64;
 /// The first byte of an encoded table.
 const FORMAT: u8 = 1;
+
+/// The key in `transferred` under which a [suspended](Table::suspend) table keeps its slots. No group has
+/// this name, so a release that does not know the key neither serves nor deletes them.
+const SUSPENDED: &str = "";
 
 /// The slots that a group owns, has given away and expects. The table is stored as a record in its
 /// own namespace, so it is replicated, digested and snapshotted like any other.
@@ -190,7 +196,7 @@ impl Table {
     pub fn bootstrap(me: &str, others: &[Self]) -> Self {
         let mut theirs = SlotSet::default();
         for other in others {
-            theirs = theirs.union(&other.owned);
+            theirs = theirs.union(&other.held_slots());
             for arrival in &other.arrivals {
                 // Slots that another group expects from `me` belong to `me` until the handover.
                 if arrival.from != me {
@@ -228,7 +234,7 @@ impl Table {
     pub fn lost(all: &[Self]) -> SlotSet {
         let mut lost = SlotSet::ALL;
         for table in all {
-            lost = lost.without(&table.owned).without(&table.expected_slots());
+            lost = lost.without(&table.held_slots()).without(&table.expected_slots());
         }
         lost
     }
@@ -238,7 +244,10 @@ impl Table {
     pub fn adopt(&self, all: &[Self]) -> Result<Self, Refused> {
         let lost = Self::lost(all);
         // `all` may be stale.
-        if !all.contains(self) || !lost.intersection(&self.pending_cleanup).is_empty() {
+        if !all.contains(self)
+            || self.is_suspended()
+            || !lost.intersection(&self.pending_cleanup).is_empty()
+        {
             return Err(Refused::Busy);
         }
         let mut table = self.clone();
@@ -268,7 +277,7 @@ impl Table {
     pub fn expect(&self, arrivals: Vec<Arrival>) -> Result<Self, Refused> {
         let mut table = self.clone();
         for arrival in arrivals {
-            let taken = table.owned.union(&table.expected_slots());
+            let taken = table.held_slots().union(&table.expected_slots());
             if !taken.intersection(&arrival.slots).is_empty() || arrival.slots.is_empty() {
                 return Err(Refused::Mine);
             }
