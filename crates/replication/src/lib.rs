@@ -76,9 +76,10 @@
 //! A write that cannot reach its level is never acknowledged: the caller reports it as
 //! indeterminate. In a group of one, every level means the primary's disk.
 //!
-//! A group chooses its primary in one of two ways. Either the operator appoints it, and
-//! [`Primary::start`] starts its epoch. Or a majority elects it ([`promotion`]): every node starts
-//! as a [`Replica`], and changes roles with [`Replica::promote`] and [`Replica::from_primary`].
+//! A single node starts its epoch with [`Primary::start`]. In a group, every node starts as a
+//! [`Replica`], and needs the promises of a majority ([`promotion`]) to become the primary: with
+//! [`Replica::appoint`] if the operator has chosen it, or with [`Replica::promote`] after an
+//! election. [`Replica::from_primary`] ends the role.
 //!
 //! **Invariant:** time and randomness are inputs.
 //!

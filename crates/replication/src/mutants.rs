@@ -13,6 +13,8 @@ pub enum Mutant {
     PromisesTwice,
     /// One promise less than a majority elects a primary.
     MinorityDecides,
+    /// An appointed primary starts its epoch without the promises of a majority.
+    AppointsWithoutMajority,
     /// The longer log wins an election, regardless of its last epoch.
     LongerLogWins,
     /// A winner becomes the primary although it has since promised a newer epoch.

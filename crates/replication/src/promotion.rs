@@ -15,6 +15,8 @@
 //! Positions compare by epoch, then by index: the short log of a new primary beats the long log of
 //! its partitioned predecessor.
 //!
+//! A primary that the operator has appointed needs the same promises ([`Candidacy::appointed`]).
+//!
 //! `docs/design/promotion.md` covers the alternatives and the rules for members with empty disks.
 
 use std::collections::BTreeMap;
@@ -45,6 +47,15 @@ impl PromiseReply {
         }
         !self.is_filling && !is_empty
     }
+}
+
+/// The role in which an appointed node last wrote to its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FormerRole {
+    /// It has started the last epoch that it knows.
+    Primary,
+    /// It has followed another node, or has never run.
+    Replica,
 }
 
 /// A member's reply to a candidate.
@@ -101,6 +112,21 @@ impl Candidacy {
     #[must_use]
     pub const fn new(epoch: Epoch, own: PromiseReply, others: usize) -> Self {
         Self { epoch, own, others, replies: BTreeMap::new() }
+    }
+
+    /// Starts the tally of a node that the operator has appointed, as in `static` mode. The node
+    /// promises nothing to other candidates, so it needs no promise of its own.
+    ///
+    /// A primary streams entries before they reach its own disk, and every ack level includes that
+    /// disk. The entries that replicas have beyond a former primary's log, in the same epoch, were
+    /// therefore never acknowledged, and do not count against it.
+    #[must_use]
+    pub fn appointed(epoch: Epoch, mut own: PromiseReply, role: FormerRole, others: usize) -> Self {
+        if role == FormerRole::Primary && own.has_complete_log() {
+            own.last.index = Index(u64::MAX);
+        }
+        let others = if mutants::is(Mutant::AppointsWithoutMajority) { 0 } else { others };
+        Self::new(epoch, own, others)
     }
 
     /// Returns the epoch of the election. The caller must discard replies for other epochs.
@@ -259,6 +285,22 @@ mod tests {
         );
         candidacy.promised(MemberId(1), catching_up(4));
         assert_eq!(candidacy.verdict(), won(), "no member is ahead");
+    }
+
+    #[test]
+    fn only_former_primary_with_complete_log_ignores_longer_logs_of_its_epoch() {
+        let verdict = |own, role, theirs| {
+            let mut candidacy = Candidacy::appointed(Epoch(9), own, role, 1);
+            candidacy.promised(MemberId(0), complete(theirs));
+            candidacy.verdict()
+        };
+        let lost = |position| Verdict::Lost { ahead: Some((MemberId(0), position)) };
+        let own = complete(at(1, 5));
+        assert_eq!(verdict(own, FormerRole::Primary, at(1, 6)), won());
+        assert_eq!(verdict(own, FormerRole::Primary, at(2, 3)), lost(at(2, 3)));
+        assert_eq!(verdict(own, FormerRole::Replica, at(1, 6)), lost(at(1, 6)));
+        let copy = PromiseReply { is_filling: true, ..own };
+        assert_eq!(verdict(copy, FormerRole::Primary, at(1, 6)), lost(at(1, 6)));
     }
 
     proptest! {

@@ -152,20 +152,20 @@ impl Replica {
         self.into_primary(replicas, nonce)
     }
 
-    /// Becomes the primary without an election, as in `static` mode, in an epoch that is newer than
-    /// `after` and than every epoch that this node has seen.
+    /// Becomes the primary of the epoch that a majority has granted to this appointed node.
     ///
     /// # Panics
     ///
-    /// If part of the log is not durable yet.
+    /// If this node has seen that epoch or a newer one, or if part of the log is not durable yet.
     #[must_use]
     pub fn appoint(
         self,
-        after: Epoch,
+        grant: &QuorumGrant,
         replicas: impl IntoIterator<Item = MemberId>,
         nonce: u128,
     ) -> Primary {
-        Self { epoch: self.epoch.max(after).next(), ..self }.into_primary(replicas, nonce)
+        assert!(grant.epoch() > self.epoch, "epoch {} is not new", grant.epoch());
+        Self { epoch: grant.epoch(), ..self }.into_primary(replicas, nonce)
     }
 
     fn into_primary(self, replicas: impl IntoIterator<Item = MemberId>, nonce: u128) -> Primary {

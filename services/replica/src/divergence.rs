@@ -131,6 +131,7 @@ impl DivergenceChecker {
                 let wal = self.replica.shared.log.wal().clone();
                 return segments::serve(wal, Index(from)..=last).await;
             }
+            MemberOp::ReadIndex => return self.replica.read_index_reply().await,
             MemberOp::Compare => {
                 self.check_requested.notify_one();
                 return MemberReply::Done;

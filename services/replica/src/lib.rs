@@ -13,6 +13,7 @@
 //! - `replica`: the handle through which requests read and write.
 //! - `failover`: elections, switchover and the primary lease.
 //! - `survey`: compares the members' configurations and logs.
+//! - `read_index`: gets the position that a strong read on a replica must include.
 //! - `feeds`: wakes the change feeds that a committed entry matches.
 //! - `peer_hosts`: the hosts whose certificates the peer listener accepts.
 //! - `groups`: the other replication groups of a sharded store.
@@ -67,6 +68,7 @@ mod node_clients;
 mod peer;
 mod peer_hosts;
 mod pubsub;
+mod read_index;
 mod recent_reads;
 mod redis;
 mod repair;
@@ -114,6 +116,7 @@ use peer::install::SnapshotReceiver;
 use peer::rpc::Members;
 use peer_hosts::PeerHosts;
 use pubsub::Bus;
+use read_index::ReadIndexClient;
 use repair::scrub::NodeFiles;
 use repair::segments::SegmentRepair;
 use replica::metrics::Metrics;
@@ -288,10 +291,13 @@ fn assemble(
         LeaseTask::configured(context, &promotion, &driver.membership, &view, &status)?.unzip();
     let retention_bytes = context.config.store.log_retention_bytes;
     let feeds = FeedDispatcher::new(driver.log.clone(), retention_bytes, &context.metrics);
+    let (read_index, requesting) = ReadIndexClient::new(members, view.clone());
+    spawn_until_stop(context, "request_read_index", requesting);
     let replica = ReplicaHandle {
         shared: Arc::new(Shared {
             config: Arc::clone(&context.config),
             read_limits: replica::read_limits::ReadLimits::default(),
+            read_index,
             node: context.node.clone(),
             node_header: context.node.as_bytes().try_into().ok(),
             clock: context.clock.clone(),

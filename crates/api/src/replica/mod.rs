@@ -191,7 +191,7 @@ impl AckLevel {
 
 /// Consistency level of a read. `eventual`: the node's local state. `bounded`: at most `max_lag_ms`
 /// behind the primary. `session`: at least as new as the `x-session` token. `strong`, or its synonym
-/// `linearizable`: the latest committed state, served by the primary.
+/// `linearizable`: the latest committed state, which is the default. Every node serves all levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Consistency {
@@ -201,7 +201,7 @@ pub enum Consistency {
     Bounded,
     /// At least as new as the token in `x-session`.
     Session,
-    /// Linearizable: the latest committed state, served by the primary.
+    /// Linearizable: the latest committed state. This is the default.
     #[serde(alias = "linearizable")]
     Strong,
 }

@@ -137,8 +137,8 @@ struct ListArgs {
 /// Consistency flags of a read.
 #[derive(Debug, clap::Args)]
 struct ReadOptions {
-    /// Read consistency. Coordinator: linearizable (default) or serializable. Replica: eventual
-    /// (default), bounded, session or strong. Strong and linearizable are synonyms.
+    /// Read consistency. Coordinator: linearizable (default) or serializable. Replica: strong
+    /// (default), bounded, session or eventual. Strong and linearizable are synonyms.
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<String>,
     /// Maximum replication lag of the node that serves the read, in milliseconds (replica only).

@@ -64,7 +64,7 @@ pub struct WriteOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadOptions {
     /// Consistency level. The default is `session` in a [session](Replica::session) that has a
-    /// token, and otherwise `eventual`.
+    /// token, and otherwise `strong`.
     pub consistency: Option<Consistency>,
     /// Maximum replication lag of a `bounded` read.
     pub max_lag_ms: Option<u64>,

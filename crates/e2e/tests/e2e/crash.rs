@@ -129,7 +129,8 @@ async fn killed_replica_catches_up() {
     })
     .await;
     for number in acknowledged {
-        let response = ok(replica.get(&format!("/v1/kv/catch-up/{number}"))).await;
+        let path = format!("/v1/kv/catch-up/{number}?consistency=eventual");
+        let response = ok(replica.get(&path)).await;
         assert_eq!(response.text().await.unwrap(), number.to_string());
     }
 }

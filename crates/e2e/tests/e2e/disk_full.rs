@@ -247,7 +247,7 @@ async fn full_replica_catches_up_when_space_returns() {
         model.put(&primary, next..next + 100).await;
         next += 100;
     }
-    let old = ok(replica.get("/v1/kv/kept/0")).await;
+    let old = ok(replica.get("/v1/kv/kept/0?consistency=eventual")).await;
     assert_eq!(old.text().await.unwrap(), "0");
     replica.kill().await;
     replica.restart_degraded().await;
@@ -337,11 +337,13 @@ impl Model {
 
     async fn check(&self, node: &Node) {
         for number in &self.present {
-            let value = ok(node.get(&format!("/v1/kv/kept/{number}"))).await;
+            let path = format!("/v1/kv/kept/{number}?consistency=eventual");
+            let value = ok(node.get(&path)).await;
             assert_eq!(value.text().await.unwrap(), number.to_string());
         }
         for number in &self.deleted {
-            let gone = node.get(&format!("/v1/kv/kept/{number}")).send().await.unwrap();
+            let path = format!("/v1/kv/kept/{number}?consistency=eventual");
+            let gone = node.get(&path).send().await.unwrap();
             assert_eq!(gone.status(), 404, "{number}");
         }
     }

@@ -1,8 +1,7 @@
 //! CAP experiment: the coordinator and the replica service under the same network partition.
 //!
 //! A partitioned node either rejects a read or returns its possibly stale state. The request can
-//! choose. By default a coordinator rejects the read (consistency) and a replica serves it
-//! (availability).
+//! choose. By default both services reject the read.
 
 use reqwest::Method;
 use serde_json::Value;
@@ -28,8 +27,8 @@ async fn partitioned_node_rejects_or_serves_stale_reads_as_requested() {
 
     assert_eq!(read(&coordinator, "").await, None, "the read needs a quorum");
     assert_eq!(read_until_served(&coordinator, "?consistency=serializable").await, "before");
-    assert_eq!(read_until_served(&replica, "").await, "before");
-    assert_eq!(read(&replica, "?consistency=strong").await, None, "the read needs a quorum");
+    assert_eq!(read_until_served(&replica, "?consistency=eventual").await, "before");
+    assert_eq!(read(&replica, "").await, None, "the read needs a quorum");
     assert_eq!(
         read(&replica, "?consistency=bounded&max_lag_ms=1").await,
         None,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use replication::promotion::{Candidacy, PromiseReply, Verdict, recover_epoch};
 use replication::{Epoch, MemberId};
 
-use crate::cluster::{Bug, Cluster};
+use crate::cluster::{Bug, Cluster, Failover};
 use crate::node::{Core, Node};
 
 /// The fault that isolates a running node.
@@ -91,7 +91,7 @@ impl Cluster {
         for _ in 0..self.elections.messages.len() {
             self.deliver_election_message();
         }
-        if !self.has_primary() && round.is_multiple_of(8) {
+        if self.failover == Failover::Members && !self.has_primary() && round.is_multiple_of(8) {
             let candidate = round / 8 % self.nodes.len();
             if self.members.are_changing {
                 // A removed node may have campaigned often, and is not asked for a promise.
@@ -100,6 +100,12 @@ impl Cluster {
             }
             self.campaign(candidate);
         }
+    }
+
+    /// Returns true if a request or a reply is in flight, or a member is persisting a promise.
+    pub(crate) fn is_collecting_promises(&self) -> bool {
+        let is_promising = |node: &usize| !self.nodes[*node].pending.is_empty();
+        !self.elections.messages.is_empty() || self.elections.promises.keys().any(is_promising)
     }
 
     /// Returns true if a reachable primary exists.
@@ -276,14 +282,18 @@ impl Cluster {
         if !self.is_voter(node) {
             return;
         }
-        let voters = self.other_voters(node);
         let others = match self.bug {
             Some(Bug::BlindPromotion) => 0,
-            _ => voters.len(),
+            _ => self.other_voters(node).len(),
         };
-        let candidacy = Candidacy::new(epoch, reply, others);
+        self.start_tally(node, Candidacy::new(epoch, reply, others));
+    }
+
+    /// Requests the promises of the other voters.
+    pub(crate) fn start_tally(&mut self, node: usize, candidacy: Candidacy) {
+        let epoch = candidacy.epoch();
         self.elections.candidates.insert(node, (epoch, Some(candidacy)));
-        for other in voters {
+        for other in self.other_voters(node) {
             self.post(node, other.0 as usize, epoch, Payload::Request);
         }
         self.count(node);
@@ -294,7 +304,7 @@ impl Cluster {
     }
 
     /// Delivers a random message. Returns false if none is in flight.
-    fn deliver_election_message(&mut self) -> bool {
+    pub(crate) fn deliver_election_message(&mut self) -> bool {
         if self.elections.messages.is_empty() {
             return false;
         }
@@ -315,7 +325,11 @@ impl Cluster {
             return;
         }
         if let Payload::Request = payload {
-            return self.promise(to, epoch, from);
+            // An appointed node promises nothing.
+            if self.failover == Failover::Members || to != self.primary {
+                self.promise(to, epoch, from);
+            }
+            return;
         }
         let Some((_, Some(candidacy))) = self.elections.candidates.get_mut(&to) else { return };
         if candidacy.epoch() != epoch {
@@ -338,13 +352,21 @@ impl Cluster {
         let grant = match candidacy.verdict() {
             Verdict::Open => return,
             Verdict::Won(grant) => Some(grant),
+            // The operator follows the advice of the error.
+            Verdict::Lost { ahead: Some((member, _)) } if self.failover == Failover::Operator => {
+                return self.appoint(member.0 as usize);
+            }
             Verdict::Lost { .. } => None,
         };
         self.elections.candidates.remove(&node);
         let Some(grant) = grant else { return };
         let replicas = self.other_voters(node);
         let nonce = u128::from(self.rng.next_u64());
-        if self.nodes[node].promote(&grant, replicas, nonce) {
+        let has_started = match self.failover {
+            Failover::Operator => self.nodes[node].appoint(&grant, replicas, nonce),
+            Failover::Members => self.nodes[node].promote(&grant, replicas, nonce),
+        };
+        if has_started {
             self.disconnect_all(node);
             self.apply_list(node);
             self.elections.won += 1;

@@ -1,10 +1,11 @@
 //! Seeded simulation of a primary and its replicas under lost connections, crashes, slow and lost
-//! disks, clock offset and drift, and compaction. Failovers are either manual, or elections under
+//! disks, clock offset and drift, and compaction. Failovers are either appointments, or elections under
 //! partitions, pauses and changes of the members.
 //!
 //! The seed determines a run. `QUARTET_SIM_SEED=17 cargo test -p replication --test simulation`
 //! replays one.
 
+mod appointments;
 mod clocks;
 mod cluster;
 mod elections;
@@ -13,6 +14,7 @@ mod members;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod node;
+mod outages;
 mod reads;
 mod rules;
 mod slots;
@@ -52,6 +54,34 @@ fn manual_failover_never_forks_history_or_loses_quorum_writes() {
         for nodes in [1, 2, 3, 5] {
             run(nodes, Failover::Operator, seed, None)
                 .unwrap_or_else(|violation| panic!("seed {seed}, {nodes} nodes, {violation}"));
+        }
+    }
+}
+
+/// Runs one promotion of a lagging member, without any other fault.
+fn run_promotion_without_holders(
+    nodes: usize,
+    failover: Failover,
+    seed: u64,
+) -> Result<(), String> {
+    let mut cluster = Cluster::new(nodes, failover, seed, None);
+    cluster.run_without_faults(40);
+    cluster.promote_while_holders_are_down();
+    cluster.heal();
+    let mut invariants = Invariants::default();
+    invariants.check(&cluster)?;
+    invariants.check_healed(&cluster)
+}
+
+#[test]
+fn promotion_while_holders_are_down_loses_no_quorum_write() {
+    for seed in sim::costly_seeds(20) {
+        for failover in [Failover::Operator, Failover::Members] {
+            for nodes in [3, 5] {
+                run_promotion_without_holders(nodes, failover, seed).unwrap_or_else(|violation| {
+                    panic!("seed {seed}, {nodes} nodes, {failover:?}, {violation}")
+                });
+            }
         }
     }
 }

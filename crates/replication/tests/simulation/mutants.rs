@@ -16,6 +16,16 @@ fn manual_failover() -> Option<String> {
     seed(SEEDS, |seed| crate::run(3, Failover::Operator, seed, None).map(drop))
 }
 
+/// Simulates a node without other members, whose epochs rest on its own disk alone.
+fn single_node() -> Option<String> {
+    seed(SEEDS, |seed| crate::run(1, Failover::Operator, seed, None).map(drop))
+}
+
+/// Appoints a lagging member while the holders of a quorum write are down.
+fn promotion_without_holders() -> Option<String> {
+    seed(SEEDS, |seed| crate::run_promotion_without_holders(3, Failover::Operator, seed))
+}
+
 /// Simulates three nodes with an elected primary.
 fn elections() -> Option<String> {
     seed(SEEDS, |seed| crate::run(3, Failover::Members, seed, None).map(drop))
@@ -38,8 +48,8 @@ planted_bugs! { Mutant with plant;
     m09_quorum_without_primary: QuorumWithoutPrimary by elections();
     m10_commits_old_epochs: CommitsOldEpochs by fails(rules::write_of_older_epoch_is_not_committed_by_counting);
     m11_old_copies_count: OldCopiesCount by fails(rules::write_of_older_epoch_is_not_committed_by_counting);
-    m12_epoch_goes_on: EpochGoesOn by manual_failover();
-    m13_opens_early: OpensEarly by manual_failover();
+    m12_epoch_goes_on: EpochGoesOn by single_node();
+    m13_opens_early: OpensEarly by single_node();
     m14_hashes_ignored: HashesIgnored by elections();
     m15_only_the_tail_is_kept: OnlyTheTailIsKept by elections();
     m16_digest_skips_deletes: DigestSkipsDeletes by manual_failover();
@@ -52,6 +62,7 @@ planted_bugs! { Mutant with plant;
     m25_old_answers_count: OldAnswersCount by elections();
     m26_leads_alone: LeadsAlone by elections();
     m29_answers_alone: AnswersAlone by elections();
+    m34_appoints_without_majority: AppointsWithoutMajority by promotion_without_holders();
     m20_fenced_writes_go_on: FencedWritesGoOn by migrations();
     m21_settling_leaves_fences: SettlingLeavesFences by migrations();
     m22_fences_outlive_their_epoch: FencesOutliveTheirEpoch by migrations();

@@ -25,7 +25,7 @@ pub(crate) enum Core {
 /// A log write.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
-    KeepEpoch(Epoch),
+    KeepEpoch { epoch: Epoch, is_primary: bool },
     Append(Vec<Entry>),
     Truncate(Head),
 }
@@ -104,6 +104,10 @@ pub(crate) struct Node {
     disk: Vec<Entry>,
     disk_base: Index,
     disk_epoch: Epoch,
+    /// True if the node has made its last durable epoch as the primary.
+    pub(crate) was_primary: bool,
+    /// The end of the log on the disk itself, if the entries after it are only in the page cache.
+    pub(crate) written_index: Option<Index>,
     /// True while the node is catching up after a disk loss.
     pub(crate) is_filling: bool,
     /// True if the node started while catching up and has not recovered its epoch yet.
@@ -131,6 +135,8 @@ impl Node {
             disk: Vec::new(),
             disk_base: Index::ZERO,
             disk_epoch: Epoch(0),
+            was_primary: false,
+            written_index: None,
             is_filling: true,
             needs_epoch_recovery: false,
             pending: VecDeque::new(),
@@ -208,6 +214,25 @@ impl Node {
         }
     }
 
+    /// Starts the epoch of an appointed node. Returns false if the grant is no longer valid.
+    pub(crate) fn appoint(
+        &mut self,
+        grant: &QuorumGrant,
+        replicas: Vec<MemberId>,
+        nonce: u128,
+    ) -> bool {
+        match self.core.take() {
+            Some(Core::Replica(replica)) if replica.epoch() < grant.epoch() => {
+                self.core = Some(Core::Primary(replica.appoint(grant, replicas, nonce)));
+                true
+            }
+            other => {
+                self.core = other;
+                false
+            }
+        }
+    }
+
     /// Returns the highest epoch that this node has seen.
     pub(crate) fn epoch_seen(&self) -> Epoch {
         match &self.core {
@@ -251,7 +276,7 @@ impl Node {
     /// Submits a log write. It is durable after a sync.
     pub(crate) fn write(&mut self, token: IoToken, op: Op) {
         match &op {
-            Op::KeepEpoch(epoch) => self.epoch = *epoch,
+            Op::KeepEpoch { epoch, .. } => self.epoch = *epoch,
             Op::Append(entries) => {
                 self.log.extend(entries.iter().cloned());
                 append_lists(&mut self.lists, entries);
@@ -268,7 +293,10 @@ impl Node {
     pub(crate) fn sync(&mut self) -> Option<IoToken> {
         let (token, op) = self.pending.pop_front()?;
         match op {
-            Op::KeepEpoch(epoch) => self.disk_epoch = epoch,
+            Op::KeepEpoch { epoch, is_primary } => {
+                self.disk_epoch = epoch;
+                self.was_primary = is_primary;
+            }
             Op::Append(entries) => self.disk.extend(entries),
             Op::Truncate(last) => {
                 self.disk.truncate((last.index().0 - self.disk_base.0) as usize);
@@ -277,8 +305,17 @@ impl Node {
         Some(token)
     }
 
-    /// Simulates a crash, which loses all unsynced writes.
+    /// Returns the last index that the node has synced.
+    pub(crate) fn synced_index(&self) -> Index {
+        Index(self.disk_base.0 + self.disk.len() as u64)
+    }
+
+    /// Simulates a power cut, which loses all unsynced writes and the page cache.
     pub(crate) fn crash(&mut self) {
+        if let Some(written) = self.written_index.take() {
+            let kept = written.max(self.disk_base);
+            self.disk.truncate((kept.0 - self.disk_base.0) as usize);
+        }
         self.core = None;
         self.crashes += 1;
         self.pending.clear();

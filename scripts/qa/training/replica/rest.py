@@ -11,7 +11,7 @@ from ..plan import Load
 
 SHARED_KEYS = 500
 WRITE_OPTIONS = ("", "", "", "", "?ack=async", "?ack=semi", "?ack=quorum", "?ack=all", "?ttl_seconds=600")
-READ_OPTIONS = ("", "", "", "?consistency=strong", "?consistency=bounded&max_lag_ms=60000")
+READ_OPTIONS = ("", "", "", "?consistency=eventual", "?consistency=bounded&max_lag_ms=60000")
 SUBSCRIBERS = 3
 
 

@@ -91,7 +91,7 @@ pub(crate) struct Replication {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Failover {
-    /// Each node's `role` setting decides. There is no promotion.
+    /// Each node's `role` setting decides, and a majority of the members confirms the primary's log.
     #[default]
     Static,
     /// A majority of the members elects it on request: `POST /v1/replication/promote`.

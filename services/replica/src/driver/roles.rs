@@ -24,8 +24,8 @@ pub(crate) enum RoleChange {
     Lead { grant: QuorumGrant, reply: oneshot::Sender<bool> },
     /// Transfer the primary role to another member.
     Switchover(Switchover),
-    /// Become the static primary in an epoch after this one. The reply is false if the caller must retry.
-    Appoint { after: Epoch, reply: oneshot::Sender<bool> },
+    /// Become the static primary with a majority's promises. The reply is false if the caller must retry.
+    Appoint { grant: QuorumGrant, reply: oneshot::Sender<bool> },
     /// Stop being the primary.
     StepDown,
     /// A member has promised this epoch. A primary of an older epoch steps down.
@@ -81,8 +81,8 @@ impl Driver {
                     let _ = reply.send(self.lead(&grant));
                 }
                 RoleChange::Switchover(switchover) => self.start_switchover(switchover),
-                RoleChange::Appoint { after, reply } => {
-                    let _ = reply.send(self.appoint(after));
+                RoleChange::Appoint { grant, reply } => {
+                    let _ = reply.send(self.appoint(&grant));
                 }
                 RoleChange::StepDown => self.demote(),
                 RoleChange::Observe(epoch) => {
@@ -160,19 +160,21 @@ impl Driver {
         true
     }
 
-    fn appoint(&mut self, after: Epoch) -> bool {
+    fn appoint(&mut self, grant: &QuorumGrant) -> bool {
         let roster = self.membership.roster();
         if !roster.is_voter() || !self.tokens.is_empty() {
             return false;
         }
         let fenced_by = self.core.primary().and_then(|primary| primary.fenced_by());
+        if self.core.epoch() >= grant.epoch() || fenced_by > Some(grant.epoch()) {
+            return false;
+        }
         if self.core.is_primary() {
             self.demote();
         }
-        let after = after.max(fenced_by.unwrap_or_default());
         let replicas = roster.other_voters().map(|voter| voter.id);
         self.core.change(|core| match core {
-            Core::Replica(replica) => Core::Primary(replica.appoint(after, replicas, nonce())),
+            Core::Replica(replica) => Core::Primary(replica.appoint(grant, replicas, nonce())),
             primary @ Core::Primary(_) => primary,
         });
         self.start_epoch();

@@ -18,7 +18,7 @@ const FOLLOWERS_MAX: usize = 64;
 /// This node's knowledge of the other nodes' feature levels. Clones share it.
 ///
 /// Every node keeps its own, so that a new primary can decide while a member is down. A member without
-/// a known level counts as current, which lets a new group work before all of its members have started.
+/// a known level counts as current, so that a member that has never started holds back no feature.
 #[derive(Clone)]
 pub(crate) struct FeatureGate(Arc<Shared>);
 

@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use api::headers;
 use api::problem::Code;
-use api::replica::TTL_HEADER;
+use api::replica::{BATCH_GET, KEYS, TTL_HEADER};
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use chassis::problem::Problem;
 use chassis::rate_limit::charge_at_peer;
 use client::http::{Path, Reply};
+use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::Result;
-use super::input::{Call, Key, invalid, key_route};
+use super::input::{Call, Key, invalid, key_route, raw_parameter};
 use super::problem::forwarded_problem;
 use crate::config::{Failover, Role};
 use crate::forward::{ForwardedRequest, Forwarder};
@@ -72,8 +73,10 @@ pub(super) fn should_retry<T>(call: Call<'_>, result: &Result<T>) -> bool {
     if !result.as_ref().is_err_and(|problem| is_retryable(problem.code())) {
         return false;
     }
+    let shared = &replica.shared;
+    let is_starting = || is_replica(replica) && shared.survey.is_starting_primary();
     // Only the first hop retries, because it knows the client's deadline.
-    replica.shared.config.replication.awaits_primary()
+    (shared.config.replication.awaits_primary() || is_starting())
         && !Forwarder::is_forwarded(&parts.headers)
         && replica.shared.clock.now() + RETRY_DELAY < deadline
         // The client needs the rest of its deadline for another node.
@@ -89,11 +92,16 @@ pub(super) async fn wait_before_retry(replica: &ReplicaHandle) {
 
 /// Forwards a request to the primary, unless it was already forwarded.
 pub(super) async fn forward_to_primary(call: Call<'_>, body: Bytes) -> Result<Response> {
+    send_to_primary(call, body).await.map(to_response)
+}
+
+/// Like [`forward_to_primary`], but returns the reply with all its headers.
+pub(super) async fn send_to_primary(call: Call<'_>, body: Bytes) -> Result<Reply> {
     let primary = primary_to_forward_to(call)?;
     charge_at_peer(&call.parts.extensions);
     tokio::select! {
         biased;
-        reply = send(call, &call.replica.shared.forward, &primary, body) => reply.map(to_response),
+        reply = send(call, &call.replica.shared.forward, &primary, body) => reply,
         () = lost_primary(call.replica, &primary) => Err(abandoned(call, &primary)),
     }
 }
@@ -115,7 +123,7 @@ fn abandoned(call: Call<'_>, primary: &str) -> Problem {
     let cause = format!(
         "`{primary}` has not responded, and is partitioned from this node or no longer the primary"
     );
-    if call.parts.method.is_safe() {
+    if call.parts.method.is_safe() || is_key_read(call.parts) {
         return Problem::new(Code::NoLeader, format!("{cause}; retry shortly"));
     }
     Problem::new(
@@ -189,12 +197,33 @@ pub(super) async fn send(
     body: Bytes,
 ) -> Result<Reply> {
     let Call { replica, parts, deadline } = call;
-    let request = ForwardedRequest::new(parts, path(parts.uri.path())?, body);
+    let mut request = ForwardedRequest::new(parts, path(parts.uri.path())?, body);
+    // The default of releases before 0.5.0 is `eventual`.
+    if is_default_read(parts)? {
+        let query = request.query.get_or_insert_default();
+        query.push_str(if query.is_empty() { "consistency=strong" } else { "&consistency=strong" });
+    }
     let left = deadline.saturating_duration_since(replica.shared.clock.now());
     forward
         .send(node, request, left)
         .await
         .map_err(|error| forwarding_problem(error, advice(replica)))
+}
+
+/// Returns whether the request is a get, a listing or a batch get.
+fn is_key_read(parts: &Parts) -> bool {
+    let path = parts.uri.path();
+    let has_keys = path.starts_with(KEYS) || key_route(path).is_some();
+    path == BATCH_GET || (parts.method.is_safe() && has_keys)
+}
+
+/// Returns whether the request is a read that neither names nor implies a consistency level.
+fn is_default_read(parts: &Parts) -> Result<bool> {
+    let query = parts.uri.query().unwrap_or_default();
+    Ok(is_key_read(parts)
+        && !parts.headers.contains_key(headers::SESSION)
+        && raw_parameter(query, "consistency")?.is_none()
+        && raw_parameter(query, "max_lag_ms")?.is_none())
 }
 
 /// Builds the path for the next hop. URL normalization would drop `.` and `..` from a key.

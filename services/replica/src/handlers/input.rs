@@ -190,7 +190,7 @@ pub(super) fn flag<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<
 #[into_params(parameter_in = Query)]
 pub(super) struct ReadQuery {
     /// Consistency level. Default: `bounded` if `max_lag_ms` is set, `session` if `x-session` is
-    /// sent, otherwise `eventual`.
+    /// sent, otherwise `strong`.
     pub(super) consistency: Option<Consistency>,
     /// Maximum replication lag in milliseconds. Implies `consistency=bounded`.
     pub(super) max_lag_ms: Option<u64>,
@@ -202,7 +202,8 @@ impl ReadQuery {
         let token = session(headers, tag)?;
         match (self.consistency, self.max_lag_ms, token) {
             (Some(Consistency::Strong), None, session) => Ok(Freshness::Strong { session }),
-            (Some(Consistency::Eventual), None, _) | (None, None, None) => Ok(Freshness::Eventual),
+            (None, None, None) => Ok(Freshness::Strong { session: None }),
+            (Some(Consistency::Eventual), None, _) => Ok(Freshness::Eventual),
             (Some(Consistency::Bounded) | None, Some(max_lag_ms), session) => {
                 Ok(Freshness::Bounded { max_lag_ms, session })
             }
@@ -473,7 +474,8 @@ mod tests {
             ReadQuery { consistency, max_lag_ms }.freshness(&headers, None)
         };
         let token = from_wire(WirePosition { epoch: 1, index: 2 });
-        assert_eq!(read(None, None, None).unwrap(), Freshness::Eventual);
+        assert_eq!(read(None, None, None).unwrap(), Freshness::Strong { session: None });
+        assert_eq!(read(Some(Consistency::Eventual), None, None).unwrap(), Freshness::Eventual);
         assert_eq!(read(None, None, Some("1:2")).unwrap(), Freshness::Session(token));
         let bounded = Freshness::Bounded { max_lag_ms: 5, session: Some(token) };
         assert_eq!(read(None, Some(5), Some("1:2")).unwrap(), bounded);

@@ -112,6 +112,8 @@ pub(crate) struct Report {
     pub(crate) primary: Option<String>,
     /// The node is a primary that has committed an entry of its epoch and has a connected majority.
     pub(crate) has_quorum: bool,
+    /// The node handles [`super::rpc::MemberOp::StaticPromise`]. Releases before 0.5.0 do not send it.
+    pub(crate) has_static_promises: bool,
     /// Histories that `--force-new-cluster` has replaced with this node's history.
     pub(crate) replaces: BTreeSet<String>,
     /// The reason why this static primary does not accept writes.

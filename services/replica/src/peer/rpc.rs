@@ -1,4 +1,4 @@
-//! JSON RPC between the members of a group, for elections, digests and survey reports.
+//! JSON RPC between the members of a group, for elections, digests, survey reports and strong reads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 
 use super::connect::PeerConnector;
 use super::pause::retry_after_pause;
-use super::report::{LogSummary, Profile, Report};
+use super::report::{LogSummary, Mode, Profile, Report};
 use super::{HANDSHAKE_TIMEOUT, Process};
 use crate::config::Replication;
 use crate::features::FeatureGate;
@@ -62,6 +62,8 @@ pub(crate) enum MemberOp {
     Status,
     /// Promises to follow no epoch before this one.
     Promise { epoch: u64 },
+    /// Like `Promise`, from the static primary to a static replica. Releases before 0.5.0 reject it.
+    StaticPromise { epoch: u64 },
     /// Pauses writes, and replies once the sender has all of them.
     #[serde(rename = "hand-over")]
     Switchover { wait_ms: u64 },
@@ -77,6 +79,8 @@ pub(crate) enum MemberOp {
     Entries { from: u64, through: u64 },
     /// Asks the primary to confirm that the sender is a learner. Releases before 0.4.0 reject it.
     ConfirmLearner,
+    /// Asks the primary for the state that a strong read must include. Releases before 0.5.0 reject it.
+    ReadIndex,
 }
 
 impl MemberOp {
@@ -122,6 +126,8 @@ pub(crate) enum MemberReply {
     Refused { epoch: u64 },
     /// The requester is a learner of this epoch, and a majority has no newer one.
     Learner { epoch: u64 },
+    /// The end of the primary's log and its time for reads, after it has confirmed its leadership.
+    ReadIndex { history: Option<Hash>, position: Position, now_ms: u64 },
     /// The operation succeeded.
     Done,
     /// The operation failed or was rejected.
@@ -143,7 +149,7 @@ pub(crate) struct Members {
     clients: Arc<NodeClients>,
     tasks: TaskTracker,
     stop: CancellationToken,
-    elects: bool,
+    pub(crate) mode: Mode,
     process: Process,
     /// Source of the profile that accompanies each request.
     view: Option<watch::Receiver<Arc<View>>>,
@@ -168,7 +174,7 @@ impl Members {
             clients: Arc::new(NodeClients::new(config)),
             tasks: connector.tasks,
             stop: connector.stop,
-            elects: replication.elects(),
+            mode: Mode::of(replication),
             process: connector.process,
             view: None,
             features: None,
@@ -213,7 +219,7 @@ impl Members {
 
     /// Returns whether the group elects its primary.
     pub(crate) const fn elects(&self) -> bool {
-        self.elects
+        matches!(self.mode, Mode::Elected)
     }
 
     pub(crate) fn roster(&self) -> Arc<Roster> {

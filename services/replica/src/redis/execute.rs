@@ -228,7 +228,9 @@ impl Server {
     /// Returns whether this node accepts writes, and records its role in the connection's promise.
     pub(super) fn observe_role(&self, promise: &ReadPromise) -> bool {
         let view = self.replica.shared.view.borrow();
-        promise.observe(view.role);
+        // The clients of a static primary take it for the primary before it has started its epoch.
+        let may_follow = self.replica.shared.config.replication.may_follow();
+        promise.observe(if may_follow { view.role } else { Role::Primary });
         self.is_primary(&view)
     }
 

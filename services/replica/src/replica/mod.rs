@@ -20,6 +20,7 @@ pub(crate) mod ready;
 mod slots;
 pub(crate) mod stalls;
 pub(crate) mod status;
+mod strong_read;
 pub(crate) mod sweep;
 pub(crate) mod write_deadline;
 
@@ -52,6 +53,7 @@ use crate::log::pins::LogPins;
 use crate::log::tail_cache::TailCache;
 use crate::membership::Membership;
 use crate::pubsub::Bus;
+use crate::read_index::ReadIndexClient;
 use crate::recent_reads::RecentReads;
 use crate::replica::follower_spans::FollowerSpans;
 use crate::replica::metrics::Metrics;
@@ -88,6 +90,7 @@ pub(crate) struct Shared {
     pub(crate) log: Log,
     pub(crate) tail_cache: TailCache,
     pub(crate) read_limits: ReadLimits,
+    pub(crate) read_index: ReadIndexClient,
     pub(crate) recent_reads: Arc<RecentReads>,
     /// See [`eviction_pacing`].
     pub(crate) is_eviction_behind: AtomicBool,
@@ -304,7 +307,7 @@ impl ReplicaHandle {
     async fn confirm_rejection(&self, ack: AckLevel, deadline: Instant) -> Result<(), WriteError> {
         let is_leader = match ack {
             AckLevel::Async | AckLevel::Semi => self.has_no_successor(),
-            AckLevel::Quorum | AckLevel::All => !self.shared.promotion.elects(),
+            AckLevel::Quorum | AckLevel::All => !self.may_have_successor(&self.view()),
         };
         if is_leader {
             return Ok(());

@@ -9,7 +9,6 @@ use redis::inspect::PageLimits;
 use replication::command::Record;
 use replication::consistency::{Session, session};
 use replication::{Epoch, Index, Position};
-use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use super::ReplicaHandle;
@@ -20,7 +19,7 @@ use crate::store::engine::{Engine, EngineError};
 use crate::view::{Page, Quarantine, Range, RoleState, View, position_at};
 
 /// Time for which a read waits on a node that is catching up, before another member gets it.
-const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
+pub(super) const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
 
 /// The consistency that a read requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +64,7 @@ pub(crate) enum ReadError {
     HistoryLost { token: Position, position: Position, common: Position },
     #[error(
         "a quorum did not confirm the latest state in time; check the replicas with GET \
-         /v1/replication, or use a weaker consistency level"
+         /v1/replication, or accept stale data with consistency=eventual"
     )]
     Unconfirmed { position: Position, commit: Index },
     #[error("a newer primary has taken over in epoch {by}; retry on another node")]
@@ -100,10 +99,19 @@ pub(crate) struct ReadResult<T> {
     pub(crate) committed: bool,
 }
 
-type ViewResult = Result<Arc<View>, ReadError>;
+pub(super) type ViewResult = Result<Arc<View>, ReadError>;
+
+/// The state from which a read is served.
+pub(super) struct ReadPoint {
+    pub(super) view: Arc<View>,
+    /// The primary's time, by which a strong read on a replica decides whether a key has expired.
+    pub(super) primary_ms: Option<u64>,
+    /// The end of the wait for the commit of what was read.
+    pub(super) deadline: Instant,
+}
 
 /// Rejects a view whose state is quarantined.
-fn readable(view: Arc<View>) -> ViewResult {
+pub(super) fn readable(view: Arc<View>) -> ViewResult {
     match view.quarantine {
         Some(quarantine) => Err(ReadError::Quarantined(quarantine)),
         None => Ok(view),
@@ -122,7 +130,7 @@ impl ReplicaHandle {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadResult<Option<Record>>, ReadError> {
-        let view = self.wait_for_freshness(freshness, deadline).await?;
+        let ReadPoint { view, primary_ms, deadline } = self.read_point(freshness, deadline).await?;
         self.shared.recent_reads.record(key);
         let moved = || ReadError::SlotMoving;
         view.owns_slot_of(key).then_some(()).ok_or_else(moved)?;
@@ -135,7 +143,7 @@ impl ReplicaHandle {
         if freshness.is_strong() {
             self.committed(&view, written_at.unwrap_or(Index::ZERO), deadline).await?;
         }
-        let now_ms = view.read_time_ms(self.now_ms());
+        let now_ms = primary_ms.unwrap_or_else(|| view.read_time_ms(self.now_ms()));
         let mut found =
             self.read_result(&view, freshness, record.filter(|record| record.is_live(now_ms)));
         let newest = self.shared.view.borrow();
@@ -223,9 +231,9 @@ impl ReplicaHandle {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadResult<T>, ReadError> {
-        let view = self.wait_for_freshness(freshness, deadline).await?;
+        let ReadPoint { view, primary_ms, deadline } = self.read_point(freshness, deadline).await?;
         let pinned = Arc::clone(&view);
-        let now_ms = view.read_time_ms(self.now_ms());
+        let now_ms = primary_ms.unwrap_or_else(|| view.read_time_ms(self.now_ms()));
         let read_with_position = move || {
             let mut reader = SnapshotReader::new(&pinned, now_ms)?;
             Ok((read(&mut reader)?, reader.position()))
@@ -264,7 +272,23 @@ impl ReplicaHandle {
         ReadResult { value, position: view.visible, lag_ms, role: view.role, committed: true }
     }
 
-    /// Waits for a view that satisfies `freshness`.
+    /// Like [`Self::wait_for_freshness`], but a replica serves a strong read too.
+    async fn read_point(
+        &self,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<ReadPoint, ReadError> {
+        let is_replica = || self.shared.view.borrow().role == Role::Replica;
+        if let Freshness::Strong { session } = freshness
+            && is_replica()
+        {
+            return Box::pin(self.wait_for_read_index(session, deadline)).await;
+        }
+        let view = self.wait_for_freshness(freshness, deadline).await?;
+        Ok(ReadPoint { view, primary_ms: None, deadline })
+    }
+
+    /// Waits for a view that satisfies `freshness`. Only a primary has one for a strong read.
     pub(crate) async fn wait_for_freshness(
         &self,
         freshness: Freshness,
@@ -308,7 +332,7 @@ impl ReplicaHandle {
                 let view = self.wait_for_known_lag(view, deadline).await;
                 // A primary that may have been replaced does not know its lag. The lease does not
                 // help, because members that lose the coordinator elect a primary without it.
-                if view.role == Role::Primary && self.shared.promotion.elects() {
+                if view.role == Role::Primary && self.may_have_successor(&view) {
                     return self.wait_for_strong_read(&view, deadline).await;
                 }
                 let lag_ms = view.lag_ms(self.local_ms());
@@ -384,60 +408,6 @@ impl ReplicaHandle {
         timeout_at(deadline.into(), done).await.is_ok_and(|done| done.is_ok())
     }
 
-    /// Waits until this primary may serve strong reads. It must have committed an entry of its own
-    /// epoch, which proves that all earlier entries are committed.
-    async fn wait_for_strong_read(&self, view: &Arc<View>, deadline: Instant) -> ViewResult {
-        let RoleState::Primary { fenced_by, .. } = view.role_state else {
-            return Err(ReadError::NoPrimary);
-        };
-        if let Some(by) = fenced_by {
-            return Err(ReadError::Fenced { by });
-        }
-        if self.shared.promotion.elects() {
-            if is_opening(view) {
-                Box::pin(self.wait_for_epoch_start(deadline)).await?;
-            }
-            return self.check_leadership(deadline).await;
-        }
-        if view.epochs.at(view.commit) != Some(view.epoch) {
-            let epoch = view.epoch;
-            let mut views = self.shared.view.clone();
-            let committed = views.wait_for(|view| view.epochs.at(view.commit) == Some(epoch));
-            let committed = timeout_at(deadline.into(), committed).await;
-            return match committed {
-                Ok(Ok(view)) => Ok(Arc::clone(&view)),
-                Ok(Err(_)) | Err(_) => Err(self.unconfirmed()),
-            };
-        }
-        Ok(Arc::clone(view))
-    }
-
-    /// Waits for the first fsync of a new primary, before which it would fail a leadership check.
-    async fn wait_for_epoch_start(&self, deadline: Instant) -> Result<(), ReadError> {
-        let mut views = self.shared.view.clone();
-        let started = views.wait_for(|view| !is_opening(view));
-        let is_in_time = timeout_at(deadline.into(), started).await.is_ok();
-        if is_in_time { Ok(()) } else { Err(self.unconfirmed()) }
-    }
-
-    /// Confirms with a majority that no newer primary has been elected, as in Raft's ReadIndex.
-    /// This costs one message per replica, shared by concurrent readers, and no write.
-    pub(crate) async fn check_leadership(&self, deadline: Instant) -> ViewResult {
-        let (reader, confirmed) = oneshot::channel();
-        let check = async {
-            self.shared
-                .inbox
-                .send(Input::CheckLeadership(reader))
-                .await
-                .map_err(|_| ReadError::NoPrimary)?;
-            confirmed.await.map_err(|_| ReadError::NoPrimary)
-        };
-        timeout_at(deadline.into(), check).await.map_err(|_elapsed| self.unconfirmed())??;
-        // The view now has every write that a quorum acknowledged before the check. A reader that
-        // finds a newer write waits for its commit.
-        Ok(self.view())
-    }
-
     /// Waits until `index` of the history in `view` is committed, so that what was read cannot be lost.
     pub(crate) async fn committed(
         &self,
@@ -445,6 +415,9 @@ impl ReplicaHandle {
         index: Index,
         deadline: Instant,
     ) -> Result<(), ReadError> {
+        if index <= view.commit {
+            return Ok(());
+        }
         let epoch = view.epochs.at(index);
         let mut views = self.shared.view.clone();
         let is_fenced =
@@ -456,12 +429,8 @@ impl ReplicaHandle {
         }
     }
 
-    fn unconfirmed(&self) -> ReadError {
+    pub(super) fn unconfirmed(&self) -> ReadError {
         let view = self.view();
         ReadError::Unconfirmed { position: view.visible, commit: view.commit }
     }
-}
-
-const fn is_opening(view: &View) -> bool {
-    matches!(view.role_state, RoleState::Primary { open: false, fenced_by: None, .. })
 }

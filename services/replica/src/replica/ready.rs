@@ -63,13 +63,16 @@ fn check_lease(replica: &ReplicaHandle) -> Result<(), String> {
     }
 }
 
-/// A restored group serves no keys until it has compared its slots with those of all other groups.
+/// After a restore or a forced recovery, a group serves no keys until it has compared its slots with
+/// those of all other groups.
 fn check_restore(replica: &ReplicaHandle) -> Result<(), String> {
-    if replica.view().pending_claim()?.is_none() {
+    let view = replica.view();
+    let is_suspended = view.slots.as_ref().is_some_and(|table| table.is_suspended());
+    if !is_suspended && view.pending_claim()?.is_none() {
         return Ok(());
     }
     check_migration(replica)?;
-    Err("the restored group is waiting for the other groups; see GET /v1/slots".to_owned())
+    Err("the recovered group is waiting for the other groups; see GET /v1/slots".to_owned())
 }
 
 /// Only a notice, because the group keeps serving the slots that it owns.
@@ -101,6 +104,8 @@ fn check_replication(replica: &ReplicaHandle) -> Result<(), String> {
             Err("the primary is starting its epoch".to_owned())
         }
         RoleState::Primary { .. } => Ok(()),
+        // A deployment may start the replicas only when their static primary is ready.
+        RoleState::Replica { .. } if replica.shared.survey.awaits_members() => Ok(()),
         RoleState::Replica { connected: false, primary: None, .. } => {
             Err("no primary has been found among the members yet".to_owned())
         }

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use super::{ReplicaHandle, Shared};
 use crate::config::Role;
 use crate::store::apply::ApplyActivity;
+use crate::survey::Survey;
 use crate::view::{RoleState, View};
 
 /// Longer than the disk probe's timeout, because a busy engine delays writes on purpose.
@@ -17,7 +18,7 @@ const ENGINE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Runs all probes, forever.
 pub(crate) async fn detect(replica: ReplicaHandle, apply: ApplyActivity) {
-    let Shared { progress, config, log, view, .. } = &*replica.shared;
+    let Shared { progress, config, log, view, survey, .. } = &*replica.shared;
     let disk = progress.clone().watch_disk(config.base.data_dir.clone(), log.wal().clone());
     let fenced = progress.clone().watch(Cause::Replaced, Duration::ZERO, || {
         ready(match view.borrow().role_state {
@@ -31,7 +32,9 @@ pub(crate) async fn detect(replica: ReplicaHandle, apply: ApplyActivity) {
     let max_lag = Duration::from_millis(config.replication.ready_max_lag_ms);
     let timeout = max_lag.max(config.replication.quorum_timeout());
     progress.expect_quorum_wait(Duration::from_millis(config.replication.heartbeat_ms));
-    let primary = progress.clone().watch(Cause::Quorum, timeout, || gets_fresher(view.clone()));
+    let primary = progress
+        .clone()
+        .watch(Cause::Quorum, timeout, || gets_fresher(view.clone(), survey.clone()));
     let engine = watch_engine(&replica.shared, apply);
     let majority = watch_majority(&replica.shared);
     tokio::join!(disk, fenced, primary, engine, majority);
@@ -76,8 +79,12 @@ async fn watch_majority(shared: &Shared) {
     shared.progress.clone().watch(Cause::Quorum, replication.quorum_timeout(), probe).await;
 }
 
-/// Resolves when a replica has reached a later state of its primary, or is the primary itself.
-async fn gets_fresher(mut views: watch::Receiver<Arc<View>>) -> Result<(), String> {
+/// Resolves when a replica has reached a later state of its primary, or is the primary itself. A static
+/// primary that waits for its replicas to start has no other node to send its clients to.
+async fn gets_fresher(mut views: watch::Receiver<Arc<View>>, survey: Survey) -> Result<(), String> {
+    if survey.is_starting_primary() {
+        return Ok(());
+    }
     let as_of_ms = |view: &View| match view.role_state {
         RoleState::Replica { freshness, .. } => freshness.map(|freshness| freshness.as_of_ms()),
         RoleState::Primary { .. } => None,

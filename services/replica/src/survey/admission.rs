@@ -80,9 +80,14 @@ impl Survey {
         if let Some(sender) = &request.sender {
             self.learn_members_of_sender(sender, &own);
         }
-        // Non-member followers request digests, entries and reports, too.
+        // Non-member followers request digests, entries, read indexes and reports, too.
         let acts_as_member = match request.operation {
-            MemberOp::Digest { .. } | MemberOp::Compare | MemberOp::Entries { .. } => false,
+            MemberOp::Digest { .. }
+            | MemberOp::Compare
+            | MemberOp::Entries { .. }
+            | MemberOp::ReadIndex => false,
+            // A static primary that is starting cannot take a call back yet.
+            MemberOp::StaticPromise { .. } => request.sender.is_some(),
             _ if request.wants_report => request.sender.as_ref().is_some_and(|sender| {
                 sender.members.contains(from) || members.roster().is_learner(from)
             }),

@@ -6,6 +6,7 @@
 //! the same comparisons to incoming requests.
 
 mod admission;
+mod appointment;
 mod copies;
 mod diagnosis;
 mod member_list;
@@ -94,6 +95,8 @@ impl State {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Findings {
     objection: Option<String>,
+    /// The only objection is that members have not responded yet.
+    awaits_members: bool,
     fault: Option<String>,
     isolation: Option<String>,
     disagreeing_member: Option<String>,
@@ -181,6 +184,19 @@ impl Survey {
         }
         let findings = &self.state().findings;
         self.exclusion().or_else(|| findings.objection.clone()).or_else(|| findings.fault.clone())
+    }
+
+    /// Returns whether this node is a static primary that has not started an epoch in this process, only
+    /// because too few members have responded.
+    pub(crate) fn awaits_members(&self) -> bool {
+        self.state().findings.awaits_members
+    }
+
+    /// Returns whether this node is a static primary that will start an epoch without an operator.
+    pub(crate) fn is_starting_primary(&self) -> bool {
+        let findings = &self.state().findings;
+        self.shared.members.mode == Mode::StaticPrimary
+            && (findings.objection.is_none() || findings.awaits_members)
     }
 
     /// Returns the unreachable members, if they leave this node without a majority.
@@ -275,6 +291,7 @@ impl Survey {
             is_filling: view.is_filling,
             primary,
             has_quorum: has_quorum(&view),
+            has_static_promises: true,
             replaces: replaces.cloned().collect(),
             objection: state.findings.objection.clone(),
             rejection: None,

@@ -1,12 +1,14 @@
 //! Decides whether the node with `role = "primary"` may accept writes in `static` mode.
 //!
-//! There is no election in this mode, so the node relies on the other members' reports. It uses the
-//! last report of a member that has become unreachable: otherwise a misconfigured second primary
-//! would take over whenever the real one restarts.
+//! The node checks the other members' reports before it requests their [promises](super::appointment).
+//! The last report of a member that has become unreachable still counts against it: otherwise a
+//! misconfigured second primary would take over whenever the real one restarts.
 
+use replication::promotion::FormerRole;
 use replication::{Index, Position};
 
 use super::Peer;
+use super::appointment::Appointment;
 use crate::data_dir::list;
 use crate::peer::report::{Mode, Reply, Report};
 
@@ -20,7 +22,12 @@ pub(super) struct Claimant<'a> {
     pub(super) is_incumbent: bool,
 }
 
-impl Claimant<'_> {
+impl<'a> Claimant<'a> {
+    pub(super) const fn appointment(self, voters: &'a [Peer]) -> Appointment<'a> {
+        let role = if self.was_primary { FormerRole::Primary } else { FormerRole::Replica };
+        Appointment { own: self.report, role, voters }
+    }
+
     const fn is_active(self) -> bool {
         self.report.primary.is_some()
     }
@@ -34,6 +41,11 @@ impl Claimant<'_> {
 /// Reason why a static primary does not accept writes.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Objection {
+    #[error(
+        "this node has no vote, so it cannot be the primary; restart it with replication.role = \
+         \"replica\""
+    )]
+    NoVote,
     #[error(
         "several primaries are configured: this node and {0} have replication.role = \"primary\". \
          Restart all but one with role = \"replica\". If the other primary has been stopped \
@@ -79,6 +91,12 @@ pub(super) enum Objection {
          replication.members or use --force-new-cluster"
     )]
     Unverified(String),
+    #[error(
+        "this node is configured as the primary, and is waiting for {0} to compare logs. It needs \
+         a majority, or all members while the group is new or a member has lost its data. Start \
+         these members. If they are permanently lost, see --force-new-cluster"
+    )]
+    AwaitingMembers(String),
 }
 
 /// Returns the first reason why `claimant` must not accept writes.
@@ -90,6 +108,7 @@ pub(super) fn objection(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Object
         .or_else(|| missing_commits(claimant, peers))
         .or_else(|| no_majority(claimant, peers))
         .or_else(|| possibly_outdated(claimant, peers))
+        .or_else(|| too_few_reports(claimant, peers))
 }
 
 /// Returns the size of a majority of the group, which consists of `peers` and this node.
@@ -183,8 +202,13 @@ fn no_majority(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
 /// restarted primary in its own epoch have only unacknowledged entries.
 fn possibly_outdated(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
     let own = &claimant.report.profile.log;
-    if claimant.is_active() || own.last.index == Index::ZERO {
+    if claimant.is_active() {
         return None;
+    }
+    if own.last.index == Index::ZERO {
+        // A member's record of the commit index trails its acknowledgements.
+        let holder = reports(peers).find(|report| report.profile.log.last.index != Index::ZERO);
+        return holder.map(|report| Objection::Empty(report.node.clone()));
     }
     let unresponsive = peers.iter().filter(|peer| peer.last_response.is_none());
     let unresponsive: Vec<_> = unresponsive.map(|peer| &peer.name).collect();
@@ -207,6 +231,24 @@ fn possibly_outdated(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection
         return Some(Objection::Unverified(list(unresponsive)));
     }
     None
+}
+
+/// Covers members that have not reported, and may be the only ones with an acknowledged write.
+fn too_few_reports(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
+    if claimant.is_active() || claimant.appointment(peers).has_support() {
+        return None;
+    }
+    let missing = peers.iter().filter(|peer| peer.reply.report().is_none());
+    let missing: Vec<_> = missing.map(|peer| &peer.name).collect();
+    if !missing.is_empty() {
+        return Some(Objection::AwaitingMembers(list(missing)));
+    }
+    let rejection = reports(peers).find_map(|report| report.rejection.clone());
+    Some(Objection::Rejected(rejection.unwrap_or_else(|| {
+        "too few members are replicas with a complete log that is not ahead of this node's; make \
+         the most up-to-date member the only primary, and start all members"
+            .to_owned()
+    })))
 }
 
 #[cfg(test)]
@@ -245,7 +287,8 @@ mod tests {
     #[test]
     fn second_primary_waits_even_after_incumbent_becomes_unreachable() {
         let own = report("a", Mode::StaticPrimary, log(1, &[1, 1], 2));
-        let mut peers = [peer(Mode::StaticPrimary, log(1, &[1, 1], 2)), unresponsive()];
+        let mut peers =
+            [Mode::StaticPrimary, Mode::StaticReplica].map(|mode| peer(mode, log(1, &[1, 1], 2)));
         assert_eq!(objection(restarted(&own), &peers), None);
         peers[0].record(Reply::Unreachable("connection refused".to_owned()));
         assert!(matches!(objection(newcomer(&own), &peers), Some(Objection::SeveralPrimaries(_))));
@@ -271,6 +314,34 @@ mod tests {
         assert!(matches!(blocked, Some(Objection::OtherHistory(_))));
         let empty = peer(Mode::StaticReplica, LogSummary::default());
         assert_eq!(objection(newcomer(&own), &[old(), empty]), None);
+    }
+
+    #[test]
+    fn primary_waits_for_current_reports_of_majority_with_complete_logs() {
+        let own = report("a", Mode::StaticPrimary, log(1, &[1, 1], 2));
+        let current = || peer(Mode::StaticReplica, log(1, &[1, 1], 2));
+        let mut gone = current();
+        gone.record(Reply::Unreachable("connection refused".to_owned()));
+        let empty = peer(Mode::StaticReplica, LogSummary::default());
+        for claimant in [restarted(&own), newcomer(&own)] {
+            for other in [unresponsive(), gone.clone(), empty.clone()] {
+                let blocked = objection(claimant, &[other, unresponsive()]);
+                assert!(matches!(blocked, Some(Objection::AwaitingMembers(_))), "{blocked:?}");
+            }
+            assert_eq!(objection(claimant, &[current(), unresponsive()]), None);
+        }
+    }
+
+    #[test]
+    fn empty_primary_needs_all_members_to_be_empty() {
+        let own = report("a", Mode::StaticPrimary, LogSummary::default());
+        let empty = || peer(Mode::StaticReplica, LogSummary::default());
+        let blocked = objection(newcomer(&own), &[empty(), unresponsive()]);
+        assert!(matches!(blocked, Some(Objection::AwaitingMembers(_))));
+        let holder = peer(Mode::StaticReplica, log(1, &[1, 1], 0));
+        let blocked = objection(newcomer(&own), &[empty(), holder]);
+        assert!(matches!(blocked, Some(Objection::Empty(_))));
+        assert_eq!(objection(newcomer(&own), &[empty(), empty()]), None);
     }
 
     #[test]

@@ -7,17 +7,19 @@ use chassis::Context;
 use chassis::problem::chain;
 use futures_util::StreamExt as _;
 use replication::Index;
+use replication::promotion::QuorumGrant;
 use runtime::Spawn as _;
 use tokio::sync::{oneshot, watch};
 
 use super::diagnosis::{self, OwnAddress};
-use super::static_primary::{Claimant, objection};
+use super::static_primary::{Claimant, Objection, objection};
 use super::{Findings, Peer, Survey, is_in_working_group};
 use crate::config::Settings;
 use crate::data_dir::DataDir;
 use crate::driver::{Input, RoleChange};
 use crate::membership::RosterEntry;
 use crate::peer::report::{Mode, Reply, Report, query_all};
+use crate::peer::rpc::Members;
 use crate::view::{RoleState, View};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -39,6 +41,8 @@ pub(crate) struct SurveyTask {
     was_primary: bool,
     /// See [`Claimant`].
     is_incumbent: bool,
+    /// This process has started an epoch as the static primary.
+    has_started_epoch: bool,
     /// The log had no write at startup, unlike that of a restored node.
     was_empty: bool,
     /// The manifest does not record yet that the log has caught up.
@@ -71,6 +75,7 @@ impl SurveyTask {
             peers: Vec::new(),
             was_primary,
             is_incumbent: was_primary && has_committed,
+            has_started_epoch: false,
             was_empty: log.last.index <= Index(1),
             troubled_rounds: 0,
             logged: Vec::new(),
@@ -98,7 +103,10 @@ impl SurveyTask {
         let mut first_round = Some(first_round);
         let mut rosters = self.survey.shared.members.membership.subscribe();
         loop {
-            if let Err(member) = self.collect(first_round.is_some()).await {
+            // A member verifies a sender by calling back, which must wait until startup has finished.
+            let members = &self.survey.shared.members;
+            let members = if first_round.is_some() { members.anonymous() } else { members.clone() };
+            if let Err(member) = self.collect(&members).await {
                 let reason = self.dir.fence(&member);
                 self.store_manifest().await;
                 return reason;
@@ -109,8 +117,8 @@ impl SurveyTask {
                 self.store_manifest().await;
                 return reason;
             }
-            let objection = self.supervise_static_primary().await;
-            self.publish(objection);
+            let objection = self.supervise_static_primary(&members).await;
+            self.publish(objection.as_ref());
             self.update_manifest().await;
             drop(first_round.take());
             let is_urgent = self.troubled_rounds > 0 || self.dir.is_changing_members();
@@ -121,12 +129,9 @@ impl SurveyTask {
     }
 
     /// Requests all reports. The error names a member that has replaced this node's history.
-    async fn collect(&mut self, is_first_round: bool) -> Result<(), String> {
+    async fn collect(&mut self, members: &Members) -> Result<(), String> {
         self.update_peers();
-        // A member verifies a sender by calling back, which must wait until startup has finished.
-        let members = &self.survey.shared.members;
-        let members = if is_first_round { members.anonymous() } else { members.clone() };
-        let mut replies = query_all(&members);
+        let mut replies = query_all(members);
         while let Some((member, reply)) = replies.next().await {
             if let Some(report) = reply.report() {
                 let history = self.survey.view().history();
@@ -199,17 +204,13 @@ impl SurveyTask {
     }
 
     /// Starts or stops this node's term as the static primary. Returns why it accepts no writes.
-    async fn supervise_static_primary(&mut self) -> Option<String> {
+    async fn supervise_static_primary(&mut self, members: &Members) -> Option<Objection> {
         let own = self.survey.report();
         if own.mode != Mode::StaticPrimary || (self.peers.is_empty() && own.primary.is_some()) {
             return None;
         }
         if !self.survey.shared.members.roster().is_voter() {
-            return Some(
-                "this node has no vote, so it cannot be the primary; restart it with \
-                 replication.role = \"replica\""
-                    .to_owned(),
-            );
+            return Some(Objection::NoVote);
         }
         let voters = self.voters();
         self.is_incumbent |= own.has_quorum;
@@ -222,40 +223,40 @@ impl SurveyTask {
             if own.primary.is_some() {
                 let _ = self.survey.shared.inbox.send(Input::Role(RoleChange::StepDown)).await;
             }
-            return Some(objection.to_string());
+            return Some(objection);
         }
         // A fenced primary has a successor unless every member reports otherwise.
-        let is_fenced =
-            matches!(self.survey.view().role_state, RoleState::Primary { fenced_by: Some(_), .. });
+        let fenced_by = match self.survey.view().role_state {
+            RoleState::Primary { fenced_by, .. } => fenced_by,
+            RoleState::Replica { .. } => None,
+        };
         let all_reported = voters.iter().all(|peer| peer.reply.report().is_some());
-        if own.primary.is_none() && (!is_fenced || all_reported) {
-            self.appoint(&own).await;
+        if own.primary.is_none() && (fenced_by.is_none() || all_reported) {
+            let after = own.epoch.max(fenced_by.unwrap_or_default());
+            let grant = claimant.appointment(&voters).collect_promises(members, after).await?;
+            self.appoint(grant).await;
         }
         None
     }
 
-    /// Starts an epoch above that of every member that can follow this node.
-    async fn appoint(&mut self, own: &Report) {
-        let reports = self.peers.iter().filter_map(|peer| peer.reply.report());
-        let can_follow = |report: &&Report| {
-            let theirs = report.profile.log.committed_history();
-            theirs.is_none() || theirs == own.profile.log.history
-        };
-        let after = reports.filter(can_follow).map(|report| report.epoch).fold(own.epoch, Ord::max);
+    /// Starts the epoch that the members have promised.
+    async fn appoint(&mut self, grant: QuorumGrant) {
+        let epoch = grant.epoch();
         let (reply, appointed) = oneshot::channel();
         let _ =
-            self.survey.shared.inbox.send(Input::Role(RoleChange::Appoint { after, reply })).await;
+            self.survey.shared.inbox.send(Input::Role(RoleChange::Appoint { grant, reply })).await;
         if appointed.await == Ok(true) {
             self.was_primary = true;
+            self.has_started_epoch = true;
             let mut view = self.survey.shared.view.clone();
-            let _ = view.wait_for(|view| view.epoch > after).await;
+            let _ = view.wait_for(|view| view.epoch >= epoch).await;
             // Replicas that are backing off reconnect immediately.
             self.survey.shared.members.announce_primary();
         }
     }
 
     /// Makes the findings visible, and logs those that are new.
-    fn publish(&mut self, objection: Option<String>) {
+    fn publish(&mut self, objection: Option<&Objection>) {
         let own = self.survey.report();
         let is_working = is_in_working_group(&self.survey.view());
         self.troubled_rounds = if is_working { 0 } else { self.troubled_rounds.saturating_add(1) };
@@ -263,8 +264,12 @@ impl SurveyTask {
         let mut warnings = diagnosis::warnings(&own, &self.address, &self.peers);
         warnings.extend(self.survey.release_warnings());
         warnings.extend(self.survey.check_learners(&own, &self.peers));
+        let awaits_members =
+            !self.has_started_epoch && matches!(objection, Some(Objection::AwaitingMembers(_)));
+        let objection = objection.map(ToString::to_string);
         let findings = Findings {
             objection,
+            awaits_members,
             fault: self
                 .survey
                 .exclusion()
@@ -274,7 +279,8 @@ impl SurveyTask {
             disagreeing_member: diagnosis::disagreeing_member(&own, &self.peers),
             warnings,
         };
-        let fault = findings.objection.as_ref().or(findings.fault.as_ref().filter(|_| is_lasting));
+        let objection = findings.objection.as_ref().filter(|_| is_lasting || !awaits_members);
+        let fault = objection.or(findings.fault.as_ref().filter(|_| is_lasting));
         if let Some(reason) = fault.filter(|reason| !self.logged.contains(reason)) {
             tracing::error!(reason, "node has no working primary; operator action required");
         }

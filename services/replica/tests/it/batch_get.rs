@@ -32,16 +32,18 @@ async fn read_sees_whole_batches_and_honours_consistency() {
         );
         let versions = field(&concurrent, "version");
         assert!(versions.is_empty() || versions == [versions[0].clone(), versions[0].clone()]);
-        let (query, role) = [("", "replica"), ("?consistency=linearizable", "primary")][round % 2];
+        let query = ["", "?consistency=linearizable"][round % 2];
         let session = written.header("x-session");
         let after = send(read(&cluster, 1, query, &keys).header("x-session", session)).await;
         assert_eq!(field(&after, "key"), ["b", "%FF"]);
         assert_eq!(field(&after, "value"), [&*value, &*value]);
-        assert_eq!((&after.json()["missing"], after.header("x-role")), (&json!(["none"]), role));
+        assert_eq!(after.json()["missing"], json!(["none"]));
+        // A replica that lags forwards a strong read.
+        assert!(!query.is_empty() || after.header("x-role") == "replica", "{after:?}");
     }
     cluster.kill(1).await;
     send(http().delete(cluster.url(0, "/v1/kv/b?ack=async"))).await;
-    let eventual = send(read(&cluster, 0, "", &keys)).await;
+    let eventual = send(read(&cluster, 0, "?consistency=eventual", &keys)).await;
     assert_eq!((field(&eventual, "key").len(), eventual.header("x-committed")), (1, "false"));
     let strong = send_expiring(read(&cluster, 0, "?consistency=strong", &keys)).await;
     assert_eq!(strong.status, 503, "{strong:?}");

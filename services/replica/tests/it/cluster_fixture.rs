@@ -255,8 +255,10 @@ impl Cluster {
         send(http().put(url).body(value.to_owned())).await
     }
 
+    /// Reads the node's own state, unless `key` has a query.
     pub(crate) async fn get(&self, node: usize, key: &str) -> BufferedResponse {
-        send(http().get(self.url(node, &format!("/v1/kv/{key}")))).await
+        let query = if key.contains('?') { "" } else { "?consistency=eventual" };
+        send(http().get(self.url(node, &format!("/v1/kv/{key}{query}")))).await
     }
 
     pub(crate) async fn status(&self, node: usize) -> Value {

@@ -145,7 +145,7 @@ async fn read_that_finds_corrupt_table_is_served_by_another_member() {
     // The repair cannot start.
     cluster.peer[0].set(testkit::Link::Cut);
     cluster.run(1).await;
-    let page = send(http().get(cluster.url(1, "/v1/kv"))).await;
+    let page = send(http().get(cluster.url(1, "/v1/kv?consistency=eventual"))).await;
     assert_eq!(page.header("x-served-by"), "replica-1");
     assert!(page.text().contains(TARGET_VALUE));
     cluster.faulted(1, "quarantined").await;

@@ -20,11 +20,10 @@ async fn writer_disconnect_does_not_commit_its_write() {
     cluster.link(0, Link::Paused);
     let url = cluster.url(0, "/v1/kv/a");
     let put = TaskTracker::new().spawn(send(http().put(&url).body("1")));
-    eventually("the primary has the write", async || send(http().get(&url)).await.status == 200)
-        .await;
+    eventually("the primary has the write", async || cluster.get(0, "a").await.status == 200).await;
     put.abort();
     assert!(put.await.is_err(), "the write must still be waiting for a quorum");
-    assert_eq!(send(http().get(&url)).await.header("x-committed"), "false");
+    assert_eq!(cluster.get(0, "a").await.header("x-committed"), "false");
     let strong = || http().get(format!("{url}?consistency=strong"));
     assert_eq!(send_expiring(strong()).await.code(), "unavailable");
     cluster.link(0, Link::Open);

@@ -25,7 +25,7 @@ async fn follower_serves_reads_and_counts_toward_no_ack_level() {
         })
         .await;
         let strong = send(http().get(format!("{url}?consistency=strong"))).await;
-        assert_eq!(strong.header("x-served-by"), "replica-1");
+        assert_eq!(strong.text(), "x");
     }
     cluster.converged().await;
     let followers = cluster.status(1).await["followers"].clone();

@@ -57,6 +57,8 @@ async fn preconditions_and_errors_are_forwarded_unchanged() {
         assert_eq!(cached.status, StatusCode::NOT_MODIFIED, "{cached:?}");
     }
 
+    // A replica forwards a strong read only if it cannot serve it.
+    cluster.peer[0].set(Link::Cut);
     let absent = send(http().get(cluster.url(1, "/v1/kv/absent?consistency=strong"))).await;
     assert_eq!(absent.code(), "key-not-found");
     let session =
@@ -111,7 +113,7 @@ async fn partitioned_primary_reports_no_lag_and_rejects_bounded_reads() {
     assert_eq!(confirmed.status, StatusCode::OK, "{confirmed:?}");
     assert_eq!(confirmed.header("x-lag-ms"), "0", "a quorum has just confirmed the primary");
     cluster.link(primary, Link::Cut);
-    let eventual = send(http().get(&url)).await;
+    let eventual = cluster.get(primary, "a").await;
     assert_eq!((eventual.text(), eventual.headers.get("x-lag-ms")), ("1", None));
     assert_eq!(send_expiring(bounded()).await.status, StatusCode::SERVICE_UNAVAILABLE);
 }

@@ -11,6 +11,7 @@ use crate::redis_large::{
     await_used_bytes_below, fill, lead, prepare_group, start_group, used_bytes, verify,
 };
 use crate::redis_operations::info_field;
+use crate::support::{http, send};
 
 /// Space for 100 of the keys that [`store`] writes.
 const LIMIT_BYTES: u64 = 1_010_000;
@@ -194,4 +195,25 @@ async fn fast_writer_of_collections_gets_no_error_and_cache_returns_to_limit() {
     assert_eq!(replies, [":2"; 100]);
     await_eviction(&cluster, &mut client).await;
     verify(&cluster, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idempotency_key_outlasts_eviction_flush_and_keys_of_other_clients() {
+    let (cluster, mut client) = start_cache(1, "volatile-ttl").await;
+    let http = http();
+    let put = async |idempotency_key: &str, value: &str| {
+        let request = http.put(cluster.url(0, "/v1/kv/key")).body(value.to_owned());
+        send(request.header("idempotency-key", idempotency_key)).await.json()
+    };
+    let first = put("first", "old").await;
+    for number in 0..200 {
+        put(&format!("other-{number}"), "other").await;
+    }
+    // These keys expire after the idempotency keys.
+    store(&mut client, "k", 0..150, "EX 86400").await;
+    await_eviction(&cluster, &mut client).await;
+    client.expect(&[("FLUSHALL", "+OK"), ("SET key new", "+OK")]).await;
+    let retried = put("first", "old").await;
+    assert_eq!((&retried["version"], &retried["replayed"]), (&first["version"], &json!(true)));
+    assert_eq!(cluster.get(0, "key").await.text(), "new");
 }

@@ -29,12 +29,11 @@ async fn await_outdated_nodes(cluster: &Cluster, node: usize, expected: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_group_uses_elements_at_once_although_member_never_starts() {
+async fn new_group_uses_elements_at_once_although_member_is_down() {
     let mut cluster = Cluster::prepare(3, |_| ()).await;
     cluster.newer_settings = json!({ "redis": { "listen": ["127.0.0.1:0"] } });
-    cluster.run(0).await;
-    cluster.run(1).await;
-    cluster.ready(0).await;
+    cluster.launch().await;
+    cluster.kill(2).await;
     assert_eq!(cluster.status(0).await["min_release"], Value::Null);
     let mut client = RedisClient::of_node(&cluster, 0).await;
     fill(&mut client, "RPUSH", "list", 0..300).await;

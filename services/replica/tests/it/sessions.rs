@@ -25,7 +25,7 @@ async fn token_of_lost_write_returns_last_common_position() {
     let async_url = cluster.url(old, "/v1/kv/a?ack=async");
     let lost = send(http().put(&async_url).body("lost")).await;
     assert_eq!(lost.status, StatusCode::OK, "{lost:?}");
-    let read = send(http().get(cluster.url(old, "/v1/kv/a"))).await;
+    let read = cluster.get(old, "a").await;
     assert_eq!(
         (read.text(), read.header("x-committed")),
         ("lost", "false"),

@@ -5,7 +5,7 @@ use reqwest::StatusCode;
 use testkit::{copy_dir, eventually};
 
 use crate::cluster_fixture::Cluster;
-use crate::support::replace_dir;
+use crate::support::{http, replace_dir, send, send_expiring, send_until_ok};
 
 fn role(role: Role) -> impl Fn(&mut Config) {
     move |config| config.replication.role = role
@@ -74,4 +74,50 @@ async fn primary_on_old_copy_rejects_writes_and_rejoins_as_replica() {
         cluster.run_with(node, role(new_role)).await.unwrap();
     }
     eventually("the node has caught up", async || cluster.get(0, "a").await.text() == "new").await;
+}
+
+/// Waits until `node` reports that it needs further members, and checks that it serves nothing.
+async fn expect_waiting(cluster: &Cluster, node: usize) {
+    eventually("the node names the missing members", async || {
+        cluster.status(node).await["fault"].to_string().contains("is waiting for")
+    })
+    .await;
+    let url = cluster.url(node, "/v1/kv/order");
+    let put = http().put(format!("{url}?ack=async")).body("unconfirmed");
+    assert_eq!(send_expiring(put).await.code(), "no-leader");
+    assert_eq!(send_expiring(http().get(url)).await.code(), "no-leader");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promotion_while_holder_is_down_keeps_quorum_write() {
+    let mut cluster = Cluster::start(3, |_| ()).await;
+    cluster.kill(2).await;
+    assert_eq!(cluster.put(0, "order", "paid").await.status, StatusCode::OK);
+    cluster.kill(1).await;
+    cluster.kill(0).await;
+    cluster.run_with(2, role(Role::Primary)).await.unwrap();
+    expect_waiting(&cluster, 2).await;
+    cluster.run(1).await;
+    cluster.faulted(2, "member `replica-2` has writes").await;
+
+    for (node, new_role) in [(2, Role::Replica), (1, Role::Primary)] {
+        cluster.kill(node).await;
+        cluster.run_with(node, role(new_role)).await.unwrap();
+    }
+    assert_eq!(send_until_ok(http().get(cluster.url(2, "/v1/kv/order"))).await.text(), "paid");
+    assert_eq!(cluster.put(1, "order", "shipped").await.status, StatusCode::OK);
+    cluster.converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_primary_is_ready_but_confirms_nothing_before_all_members_respond() {
+    let mut cluster = Cluster::prepare(3, |_| ()).await;
+    for node in [0, 1] {
+        cluster.run(node).await;
+        expect_waiting(&cluster, 0).await;
+        cluster.ready(0).await;
+    }
+    let put = http().put(cluster.url(0, "/v1/kv/order")).body("paid");
+    let (put, ()) = tokio::join!(send(put), cluster.run(2));
+    assert_eq!(put.status, StatusCode::OK, "a write waits for the members: {put:?}");
 }

@@ -23,7 +23,7 @@ pub(crate) struct GetArgs {
 /// Consistency flags.
 #[derive(Debug, clap::Args)]
 pub(super) struct ReadOptions {
-    /// Read consistency: eventual (default), bounded, session, or strong (also linearizable).
+    /// Read consistency: strong (default, also linearizable), bounded, session or eventual.
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<String>,
     /// Maximum replication lag of the node that serves the read, in milliseconds.

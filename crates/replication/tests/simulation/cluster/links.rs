@@ -5,7 +5,7 @@ use replication::handshake::{Hello, Join, Local, Plan, Step};
 use replication::wire::{FromPrimary, FromReplica, Stamp};
 use replication::{Index, MemberId, Primary};
 
-use super::{Bug, Cluster, Connection, Failover};
+use super::{Bug, Cluster, Connection};
 use crate::elections::Isolation;
 use crate::node::{Core, GROUP, Node};
 
@@ -122,7 +122,7 @@ impl Cluster {
         }
         replica.set_base(base);
         let hello = replica.hello();
-        if self.failover == Failover::Members && epoch < hello.epoch {
+        if epoch < hello.epoch {
             return self.demote(to);
         }
         let log = &self.nodes[to];

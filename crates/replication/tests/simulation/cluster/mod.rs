@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use replication::command::{Change, Command, Space};
 use replication::wire::{FromPrimary, FromReplica};
-use replication::{AckLevel, Effect, Epoch, Head, Index, MemberId, Primary, Ticket};
+use replication::{AckLevel, Effect, Epoch, Head, Index, Primary, Ticket};
 use sim::Rng;
 
 use crate::clocks::{Clock, Time};
@@ -19,9 +19,9 @@ use crate::reads::Reader;
 /// The way in which the primary is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failover {
-    /// An operator appoints it. A restarted primary resumes its role.
+    /// An operator appoints it, as in `static` mode. A restarted primary resumes its role.
     Operator,
-    /// The members elect it. Every node starts as a replica.
+    /// The members elect it, as in `manual` and `lease` mode.
     Members,
 }
 
@@ -36,11 +36,18 @@ pub(crate) enum Bug {
     EagerEngine,
     /// A node is promoted without comparing logs with the others.
     BlindPromotion,
+    /// After a failed sync, a restarted node takes the writes in the page cache for durable.
+    TrustsPageCache,
 }
 
 impl Bug {
-    pub(crate) const ALL: [Self; 4] =
-        [Self::LyingDisk, Self::EarlyReport, Self::EagerEngine, Self::BlindPromotion];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::LyingDisk,
+        Self::EarlyReport,
+        Self::EagerEngine,
+        Self::BlindPromotion,
+        Self::TrustsPageCache,
+    ];
 }
 
 /// A replica's FIFO connection to a primary.
@@ -61,7 +68,7 @@ struct Connection {
 pub(crate) struct Cluster {
     pub(crate) rng: Rng,
     pub(crate) bug: Option<Bug>,
-    failover: Failover,
+    pub(crate) failover: Failover,
     pub(crate) elections: Elections,
     pub(crate) members: Members,
     pub(crate) nodes: Vec<Node>,
@@ -70,10 +77,8 @@ pub(crate) struct Cluster {
     pub(crate) clocks: Vec<Clock>,
     /// The primary. With elections, the one with the highest epoch.
     pub(crate) primary: usize,
-    /// The highest epoch of any primary. The operator passes it to a newly appointed primary, which
-    /// relies on its own disk once its epoch is durable.
+    /// The highest epoch of any primary.
     pub(crate) highest: Epoch,
-    epoch_started: bool,
     /// Connections by replica.
     connections: BTreeMap<usize, Connection>,
     tickets: BTreeMap<Ticket, (Head, AckLevel)>,
@@ -117,7 +122,6 @@ impl Cluster {
             clocks,
             primary: 0,
             highest: Epoch(0),
-            epoch_started: false,
             connections: BTreeMap::new(),
             tickets: BTreeMap::new(),
             retryable: None,
@@ -132,7 +136,7 @@ impl Cluster {
             cluster.start(node);
         }
         // Bootstrap needs all members, and most bugs show only after it.
-        if failover == Failover::Members && cluster.rng.chance(7, 8) {
+        if cluster.rng.chance(7, 8) {
             cluster.run_without_faults(40);
         }
         cluster
@@ -162,7 +166,11 @@ impl Cluster {
         if self.members.are_changing && self.member_step() {
             return;
         }
-        if self.failover == Failover::Members && self.election_step() {
+        let has_acted = match self.failover {
+            Failover::Operator => self.appointment_step(),
+            Failover::Members => self.election_step(),
+        };
+        if has_acted {
             return;
         }
         let node = self.rng.index(self.nodes.len());
@@ -184,7 +192,8 @@ impl Cluster {
             95 if self.rng.chance(1, 3) => self.crash(node),
             96 | 97 => self.start(node),
             98 => self.compact(node),
-            _ if self.failover == Failover::Operator => self.promote(),
+            99 if self.rng.chance(1, 32) => self.promote_while_holders_are_down(),
+            99 => self.fail_sync_and_restart(node),
             _ => (),
         }
     }
@@ -196,15 +205,16 @@ impl Cluster {
 
     pub(crate) fn run_without_faults(&mut self, rounds: usize) {
         for round in 0..rounds {
-            if self.failover == Failover::Members {
-                self.heal_elections(round);
-            }
+            self.heal_elections(round);
             self.work();
         }
     }
 
     /// Gives every node one turn at each of its tasks.
     pub(crate) fn work(&mut self) {
+        if self.failover == Failover::Operator && !self.is_collecting_promises() {
+            self.request_promises();
+        }
         for node in 0..self.nodes.len() {
             self.start(node);
             self.connect(node);
@@ -305,9 +315,12 @@ impl Cluster {
     }
 
     fn perform(&mut self, node: usize, effect: Effect) {
+        let is_primary = self.is_primary(node);
         let disk = &mut self.nodes[node];
         match effect {
-            Effect::KeepEpoch { token, epoch } => disk.write(token, Op::KeepEpoch(epoch)),
+            Effect::KeepEpoch { token, epoch } => {
+                disk.write(token, Op::KeepEpoch { epoch, is_primary });
+            }
             Effect::Append { token, entries } => disk.write(token, Op::Append(entries)),
             Effect::Truncate { token, last } => {
                 disk.keep_discarded(|position| last.index() < position.index);
@@ -368,8 +381,6 @@ impl Cluster {
         }
         if let Some(token) = synced {
             self.nodes[node].persisted(token);
-            self.epoch_started |=
-                self.leading(self.primary).is_some_and(|primary| primary.is_open());
             self.settle(node);
         }
     }
@@ -405,19 +416,9 @@ impl Cluster {
         self.nodes[node].is_slow = self.rng.chance(1, 3);
         self.nodes[node].needs_epoch_recovery =
             self.failover == Failover::Members && self.nodes[node].is_filling;
-        if self.failover == Failover::Operator && node == self.primary {
+        if self.failover == Failover::Operator && self.nodes.len() == 1 {
             let nonce = u128::from(self.rng.next_u64());
-            let mut recovered = self.nodes[node].recovered();
-            if !self.epoch_started {
-                recovered.epoch = recovered.epoch.max(self.highest);
-            }
-            let replicas: Vec<_> = (0..self.nodes.len()).filter(|other| *other != node).collect();
-            let primary = Primary::with_members(
-                replicas.iter().map(|id| MemberId(*id as u32)),
-                recovered,
-                nonce,
-            );
-            self.highest = self.highest.max(primary.epoch());
+            let primary = Primary::start(0, self.nodes[node].recovered(), nonce);
             self.nodes[node].core = Some(Core::Primary(primary));
         } else {
             self.nodes[node].start_replica(format!("r{node}"));
@@ -428,29 +429,6 @@ impl Cluster {
     fn compact(&mut self, node: usize) {
         let through = Index(self.rng.range(0..self.nodes[node].head().index().0 + 1));
         self.nodes[node].compact(through);
-    }
-
-    /// Manual failover: stops the old primary, compares the logs of a majority, and promotes the
-    /// most advanced node.
-    fn promote(&mut self) {
-        let count = self.nodes.len();
-        if count == 1 {
-            return;
-        }
-        self.crash(self.primary);
-        let mut compared: Vec<_> = (0..count).collect();
-        self.rng.shuffle(&mut compared);
-        let majority = count / 2 + 1;
-        compared.truncate(if self.bug == Some(Bug::BlindPromotion) { 1 } else { majority });
-        for node in 0..count {
-            self.crash(node);
-        }
-        let best = compared.into_iter().max_by_key(|node| self.nodes[*node].head().position);
-        self.primary = best.expect("a majority is not empty");
-        self.epoch_started = false;
-        for node in 0..count {
-            self.start(node);
-        }
     }
 
     /// Returns the final state, to compare two runs.

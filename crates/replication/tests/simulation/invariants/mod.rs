@@ -1,6 +1,7 @@
 //! The invariants that are checked after every step, one per file.
 
 mod acknowledged;
+mod applied;
 mod commit;
 mod convergence;
 mod digest;
@@ -26,6 +27,7 @@ impl Invariants {
         self.one_primary.check(cluster)?;
         self.commit.check(cluster)?;
         self.digest.check(cluster)?;
+        applied::check(cluster)?;
         sessions::check(cluster)?;
         staleness::check(cluster)?;
         strong_reads::check(cluster)?;

@@ -39,7 +39,8 @@ pub(in crate::ui) async fn page(
     Query(StartQuery { start }): Query<StartQuery>,
 ) -> Result<Response, Problem> {
     let prefix = StoreKey::of_query(&uri, "prefix")?;
-    let mut request = format!("/v1/kv?limit={PAGE_ROWS}");
+    // The page must also load while the group has no primary.
+    let mut request = format!("/v1/kv?limit={PAGE_ROWS}&consistency=eventual");
     // Without the parameter, a 403 explains that the token needs a prefix.
     if !prefix.stored().is_empty() {
         request = format!("{request}&prefix={}", prefix.url_encoded());

@@ -24,6 +24,7 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::driver::{Input, RoleChange, Switchover};
 use crate::encoding::{from_wire, to_wire};
+use crate::peer::report::Mode;
 use crate::peer::rpc::{MemberOp, MemberReply, MemberRequest, Members};
 use crate::view::{RoleState, View};
 
@@ -504,7 +505,14 @@ impl Promotion {
     /// Handles an election request from another member.
     pub(crate) async fn handle_request(&self, request: MemberRequest) -> MemberReply {
         let failed = |detail: String| MemberReply::Failed { detail };
-        if !self.elects() && !matches!(request.operation, MemberOp::Follow) {
+        let is_allowed = match request.operation {
+            MemberOp::Follow => true,
+            MemberOp::StaticPromise { .. } => {
+                self.members.mode == Mode::StaticReplica && self.members.contains(&request.from)
+            }
+            _ => self.elects(),
+        };
+        if !is_allowed {
             return failed(format!(
                 "node `{}` takes no part in elections; use the same replication.failover on every \
                  member",
@@ -538,13 +546,15 @@ impl Promotion {
                 }
             }
             MemberOp::ConfirmLearner => self.confirm_learner(&request.from).await,
-            MemberOp::Promise { epoch } => match self.promise(Epoch(epoch)).await {
-                Ok(Ok(PromiseReply { last, is_filling })) => {
-                    MemberReply::Promised { last: to_wire(last), filling: is_filling }
+            MemberOp::Promise { epoch } | MemberOp::StaticPromise { epoch } => {
+                match self.promise(Epoch(epoch)).await {
+                    Ok(Ok(PromiseReply { last, is_filling })) => {
+                        MemberReply::Promised { last: to_wire(last), filling: is_filling }
+                    }
+                    Ok(Err(newer)) => MemberReply::Refused { epoch: newer.0 },
+                    Err(error) => failed(error.to_string()),
                 }
-                Ok(Err(newer)) => MemberReply::Refused { epoch: newer.0 },
-                Err(error) => failed(error.to_string()),
-            },
+            }
             MemberOp::Switchover { wait_ms } => {
                 let limit = Duration::from_millis(wait_ms);
                 let paused = tokio::select! {
@@ -561,9 +571,10 @@ impl Promotion {
                 self.announcements.send_replace(Some(request.from.into()));
                 MemberReply::Done
             }
-            MemberOp::Digest { .. } | MemberOp::Compare | MemberOp::Entries { .. } => {
-                failed("the request is not an election request".to_owned())
-            }
+            MemberOp::Digest { .. }
+            | MemberOp::Compare
+            | MemberOp::Entries { .. }
+            | MemberOp::ReadIndex => failed("the request is not an election request".to_owned()),
         }
     }
 }

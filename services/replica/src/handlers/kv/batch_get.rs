@@ -23,9 +23,7 @@ use super::merged_list::CONCURRENT_GROUPS;
 use super::response::{COMMITTED, LAG_MS, SESSION, count_read, json_body, set, set_read_headers};
 use super::spans;
 use crate::groups::{Group, Groups};
-use crate::handlers::forward::{
-    forward_to_primary, is_replica, send_to_group, to_response, with_retries,
-};
+use crate::handlers::forward::{send_to_group, to_response, with_retries};
 use crate::handlers::input::{self, Call, Key, ReadQuery};
 use crate::handlers::item::{in_wall_time, listed_item};
 use crate::handlers::openapi::{ReadHeaders, ReadProblems};
@@ -132,9 +130,6 @@ async fn read_group(call: Call<'_>, part: GroupKeys<'_>, freshness: Freshness) -
         || json_body(&BatchGetRequest::new(keys.iter().map(|key| input::encode(key)).collect()));
     if let Some(group) = group {
         return Box::pin(send_to_group(call, group, body())).await.map(to_response);
-    }
-    if freshness.is_strong() && is_replica(call.replica) {
-        return Box::pin(forward_to_primary(call, body())).await;
     }
     match read_local(call, &keys, freshness).await {
         Ok(response) => Ok(response),

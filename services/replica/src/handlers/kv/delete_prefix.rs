@@ -23,7 +23,7 @@ use replication::command::{Change, Space};
 use replication::slots::{Slot, SlotSet};
 use serde::Deserialize;
 
-use super::merged_list::{self, is_local};
+use super::merged_list;
 use super::response::{SESSION, SLOTS, set};
 use crate::encoding::level;
 use crate::forward::Forwarder;
@@ -168,7 +168,7 @@ impl Deletion<'_> {
 
     /// Deletes the keys of `group`, on this node or on that group's primary.
     async fn in_group(&mut self, groups: &Groups, group: &Group) -> Result<GroupOutcome> {
-        if is_local(self.call.replica, groups, group, true) {
+        if group.name == groups.me() && !is_replica(self.call.replica) {
             return self.on_primary().await;
         }
         let reply = send_to_group(self.call, group, Bytes::new()).await?;

@@ -16,7 +16,7 @@ use super::fallback::read_elsewhere;
 use super::response::{count_read, key_not_found, set_read_headers};
 use super::spans;
 use crate::encoding::to_wire;
-use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
+use crate::handlers::forward::{to_response, with_retries};
 use crate::handlers::input::{self, Call, Key, OwnedParts, ReadQuery};
 use crate::handlers::openapi::{KeyParameter, ReadHeaders, ReadProblems};
 use crate::handlers::{Result, element, session, sharding};
@@ -37,7 +37,7 @@ pub(crate) struct ElementsQuery {
     /// Maximum number of elements, 1 to 1,000. Default: 100. A page also ends at 1 MiB.
     limit: Option<usize>,
     /// Consistency level. Default: `bounded` if `max_lag_ms` is set, `session` if `x-session` is
-    /// sent, otherwise `eventual`.
+    /// sent, otherwise `strong`.
     consistency: Option<Consistency>,
     /// Maximum replication lag in milliseconds. Implies `consistency=bounded`.
     max_lag_ms: Option<u64>,
@@ -92,9 +92,6 @@ pub(crate) async fn elements(
     let attempt = || async {
         match sharding::forward_to_owner(call, slot, &Bytes::new).await {
             Some(result) => result,
-            None if request.freshness.is_strong() && is_replica(&replica) => {
-                Box::pin(forward_to_primary(call, Bytes::new())).await
-            }
             None => Box::pin(read_local(call, &request)).await,
         }
     };
@@ -118,7 +115,7 @@ async fn read_local(call: Call<'_>, request: &PageRequest) -> Result<Response> {
     let token = session::checked_token(call, *freshness, found.position).await?;
     let mut response = match found.value.take() {
         Some(elements) => page_response(replica, key, elements).into_response(),
-        None => key_not_found(key, found.role).into_response(),
+        None => key_not_found(key, found.role, *freshness).into_response(),
     };
     set_read_headers(replica, &found, token, response.headers_mut());
     Ok(response)

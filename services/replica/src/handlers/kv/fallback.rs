@@ -11,7 +11,7 @@ use tokio::time::timeout_at;
 use crate::config::Role;
 use crate::forward::Forwarder;
 use crate::handlers::Result;
-use crate::handlers::forward::send;
+use crate::handlers::forward::{is_replica, send, send_to_primary};
 use crate::handlers::input::Call;
 use crate::handlers::problem::CATCHING_UP;
 use crate::replica::read::Freshness;
@@ -25,6 +25,9 @@ pub(super) async fn read_elsewhere(
     body: Bytes,
 ) -> Result<Reply> {
     let Call { replica, parts, deadline } = call;
+    if freshness.is_strong() && is_replica(replica) && replica.shared.clock.now() < deadline {
+        return send_to_primary(call, body).await;
+    }
     let roster = replica.roster();
     let mut members: Vec<_> = roster.other_voters().map(|member| member.name.clone()).collect();
     let is_late = replica.shared.clock.now() >= deadline;
@@ -33,7 +36,9 @@ pub(super) async fn read_elsewhere(
     if !is_local_fault || members.is_empty() || is_late {
         return Err(problem);
     }
-    if freshness.is_strong() || Forwarder::is_forwarded(&parts.headers) {
+    // The replicas of a static primary serve its strong reads, because it has no successor.
+    let awaits_successor = freshness.is_strong() && replica.shared.promotion.elects();
+    if awaits_successor || Forwarder::is_forwarded(&parts.headers) {
         return Err(after_switchover(call).await.unwrap_or(problem));
     }
     chassis::rate_limit::charge_at_peer(&parts.extensions);

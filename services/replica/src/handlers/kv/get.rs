@@ -15,7 +15,7 @@ use super::fallback::read_elsewhere;
 use super::response::{count_read, key_not_found, new_response, quoted, set, set_read_headers};
 use super::spans;
 use crate::encoding::to_wire;
-use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
+use crate::handlers::forward::{to_response, with_retries};
 use crate::handlers::input::{self, Call, Key, OwnedParts, ReadQuery};
 use crate::handlers::openapi::{Binary, ConditionProblem, KeyParameter, ReadHeaders, ReadProblems};
 use crate::handlers::{Result, session, sharding};
@@ -93,9 +93,6 @@ pub(crate) async fn get(
     let attempt = || async {
         match sharding::forward_to_owner(call, slot, &Bytes::new).await {
             Some(result) => result,
-            None if freshness.is_strong() && is_replica(&replica) => {
-                Box::pin(forward_to_primary(call, Bytes::new())).await
-            }
             None => get_local(call, &key, freshness, &conditions).await,
         }
     };
@@ -131,7 +128,7 @@ async fn get_local(
     };
     let token = session::checked_token(call, freshness, found.position).await?;
     let mut response = match &found.value {
-        None => key_not_found(key, found.role).into_response(),
+        None => key_not_found(key, found.role, freshness).into_response(),
         Some(record) if matches(&conditions.if_match, record) == Some(false) => {
             let version = Some(replica.client_version(record.version));
             let key = Space::User.key(&key.0);

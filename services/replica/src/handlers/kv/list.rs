@@ -13,7 +13,7 @@ use super::merged_list;
 use super::page::{page_response, read_page};
 use super::response::{SLOTS, set, set_read_headers};
 use crate::forward::Forwarder;
-use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
+use crate::handlers::forward::{to_response, with_retries};
 use crate::handlers::input::{self, Call, OwnedParts, ReadQuery, parameter, raw_parameter};
 use crate::handlers::openapi::{PageResponse, ReadHeaders, ReadProblems};
 use crate::handlers::{Result, session};
@@ -39,7 +39,7 @@ pub(crate) struct ListQuery {
     #[serde(deserialize_with = "input::flag")]
     keys_only: bool,
     /// Consistency level. Default: `bounded` if `max_lag_ms` is set, `session` if `x-session` is
-    /// sent, otherwise `eventual`.
+    /// sent, otherwise `strong`.
     consistency: Option<Consistency>,
     /// Maximum replication lag in milliseconds. Implies `consistency=bounded`.
     max_lag_ms: Option<u64>,
@@ -73,14 +73,7 @@ pub(crate) async fn list(
         let attempt = || merged_list::list(call, groups, &range, freshness);
         return with_retries(call, attempt).await;
     }
-    let attempt = || async {
-        if freshness.is_strong() && is_replica(&replica) {
-            Box::pin(forward_to_primary(call, Bytes::new())).await
-        } else {
-            list_local(call, range.clone(), freshness).await
-        }
-    };
-    with_retries(call, attempt).await
+    with_retries(call, || list_local(call, range.clone(), freshness)).await
 }
 
 async fn list_local(call: Call<'_>, range: Range, freshness: Freshness) -> Result<Response> {

@@ -20,10 +20,9 @@ use super::page::{page_response, read_page};
 use super::response::set_read_headers;
 use crate::encoding::{percent_decode, to_wire};
 use crate::groups::{Group, Groups};
-use crate::handlers::forward::{is_replica, send_to_group};
+use crate::handlers::forward::send_to_group;
 use crate::handlers::input::{self, Call};
 use crate::handlers::{Result, session};
-use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadResult};
 use crate::view::Range;
 
@@ -113,7 +112,7 @@ async fn part(
     freshness: Freshness,
 ) -> Result<GroupPage> {
     let Call { replica, parts, .. } = call;
-    if is_local(replica, groups, group, freshness.is_strong()) {
+    if group.name == groups.me() {
         let (page, found, covered) = match read_page(call, range.clone(), freshness).await {
             Ok(listed) => listed,
             Err(problem) => {
@@ -143,16 +142,6 @@ fn remote_part(reply: &Reply) -> Result<GroupPage> {
     let covered = covered.unwrap_or_default();
     let committed = reply.header(headers::COMMITTED) != Some("false");
     Ok(GroupPage { page, covered, session_tokens, lag_ms, committed, found: None })
-}
-
-/// Returns whether this node can execute the part of a request that concerns `group`.
-pub(super) fn is_local(
-    replica: &ReplicaHandle,
-    groups: &Groups,
-    group: &Group,
-    needs_primary: bool,
-) -> bool {
-    group.name == groups.me() && !(needs_primary && is_replica(replica))
 }
 
 /// Parses the `x-session` header of a group's response.

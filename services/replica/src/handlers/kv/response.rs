@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::config::Role;
 use crate::handlers::Result;
+use crate::handlers::forward::is_replica;
 use crate::handlers::input::{self, Key};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadResult};
@@ -75,11 +76,13 @@ pub(super) fn set_read_headers<T>(
 }
 
 /// Returns the problem of a key that does not exist on a node with `role`.
-pub(super) fn key_not_found(key: &Key, role: Role) -> Problem {
+pub(super) fn key_not_found(key: &Key, role: Role, freshness: Freshness) -> Problem {
     let name = input::encode(&key.0);
     let detail = match role {
-        Role::Primary => format!("key `{name}` does not exist"),
-        Role::Replica => format!("key `{name}` does not exist on this replica, which may lag"),
+        Role::Replica if !freshness.is_strong() => {
+            format!("key `{name}` does not exist on this replica, which may lag")
+        }
+        Role::Primary | Role::Replica => format!("key `{name}` does not exist"),
     };
     Problem::new(Code::KeyNotFound, detail)
 }
@@ -89,6 +92,10 @@ pub(super) fn count_read<T>(
     freshness: Freshness,
     read: Result<T>,
 ) -> Result<T> {
+    // The primary gets this read, and counts it.
+    if read.is_err() && freshness.is_strong() && is_replica(replica) {
+        return read;
+    }
     let consistency = match freshness {
         Freshness::Eventual => Consistency::Eventual,
         Freshness::Bounded { .. } => Consistency::Bounded,
