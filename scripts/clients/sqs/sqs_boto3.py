@@ -180,16 +180,11 @@ def queues():
 
     grant = {"QueueUrl": url, "Label": "send", "AWSAccountIds": ["123456789012"],
              "Actions": ["SendMessage"]}
-    sqs.add_permission(**grant)
-    policy = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["Policy"])["Attributes"]["Policy"]
-    check("a statement", json.loads(policy)["Statement"][0]["Sid"] == "send")
-    refused("InvalidParameterValue", None, sqs.add_permission, **grant)
-    refused("OverLimit", "OverLimit", sqs.add_permission, status=403,
-            **{**grant, "Label": "many", "Actions": ["*"] * 8})
-    sqs.remove_permission(QueueUrl=url, Label="send")
-    refused("InvalidParameterValue", None, sqs.remove_permission, QueueUrl=url, Label="send")
-    refused(*NONEXISTENT, sqs.add_permission, **{**grant, "QueueUrl": NONE})
-    refused(*NONEXISTENT, sqs.remove_permission, QueueUrl=NONE, Label="send")
+    refused(OLD + "UnsupportedOperation", "UnsupportedOperation", sqs.add_permission, **grant)
+    deny = json.dumps({"Statement": [{"Effect": "Deny", "Principal": "*", "Action": "sqs:*"}]})
+    for protection in ({"Policy": deny}, {"KmsMasterKeyId": "key"}, {"SqsManagedSseEnabled": "true"}):
+        refused("InvalidAttributeValue", "InvalidAttributeValue", sqs.set_queue_attributes,
+                QueueUrl=url, Attributes=protection)
 
     refused("InvalidAddress", "InvalidAddress", sqs.purge_queue, QueueUrl=f"{ENDPOINT}/")
     refused(*NONEXISTENT, sqs.purge_queue, QueueUrl=NONE)

@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::server::{Broker, read};
-use crate::sqs::call;
+use crate::sqs::{call, error_code};
 
 const XRAY: &str = "Root=1-5759e988-bd862e3fe1be46a994272793;Parent=53995c3f42cd8ad8;Sampled=1";
 
@@ -77,15 +77,19 @@ async fn receive_count_continues_in_dead_letter_queue_and_restarts_after_redrive
 }
 
 #[tokio::test]
-async fn permission_accepts_any_action_name() {
+async fn unenforced_protections_are_rejected() {
     let broker = Broker::start().await;
     call(&broker, "CreateQueue", json!({ "QueueName": "q" })).await;
+    let encrypted = json!({ "SqsManagedSseEnabled": "true" });
+    for (action, request) in [
+        ("CreateQueue", json!({ "QueueName": "new", "Attributes": encrypted })),
+        ("SetQueueAttributes", json!({ "QueueUrl": "q", "Attributes": encrypted })),
+    ] {
+        assert_eq!(error_code(&broker, action, request, 400).await, "InvalidAttributeValue");
+    }
     let permission = json!({ "QueueUrl": "q", "Label": "purge",
         "AWSAccountIds": ["123456789012"], "Actions": ["PurgeQueue"] });
-    call(&broker, "AddPermission", permission).await;
-    let request = json!({ "QueueUrl": "q", "AttributeNames": ["Policy"] });
-    let attributes = call(&broker, "GetQueueAttributes", request).await["Attributes"].take();
-    let policy: Value = serde_json::from_str(attributes["Policy"].as_str().unwrap()).unwrap();
-    assert_eq!(policy["Statement"][0]["Action"], "SQS:PurgeQueue");
+    let code = error_code(&broker, "AddPermission", permission, 400).await;
+    assert!(code.ends_with("UnsupportedOperation"), "{code}");
     broker.stop().await;
 }

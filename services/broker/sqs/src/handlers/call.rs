@@ -177,10 +177,7 @@ fn denied(problem: &Problem) -> Fault {
 }
 
 pub(super) fn settings(queue: &QueueHandle) -> Settings {
-    Settings {
-        config: queue.entry.config.clone(),
-        metadata: QueueMetadata::read(&queue.entry.notes),
-    }
+    Settings::of_queue(queue.entry.config.clone(), QueueMetadata::read(&queue.entry.notes))
 }
 
 /// Parses a request body. Unknown members are ignored, because they may come from a newer SDK.

@@ -6,7 +6,6 @@
 mod call;
 mod metrics;
 mod move_tasks;
-mod permissions;
 mod queues;
 mod receive;
 mod response;
@@ -39,7 +38,7 @@ use telemetry::metrics::Registry;
 use tokio::time::Instant;
 
 use crate::SqsSettings;
-use crate::protocol::{ACTIONS, Code, Fault};
+use crate::protocol::{ACTIONS, Code, Fault, NO_POLICIES};
 use call::{Call, SharedState, parse};
 use metrics::Metrics;
 
@@ -199,8 +198,9 @@ async fn dispatch(call: &Call, action: &str, body: &Bytes) -> Result<Value, Faul
         "TagQueue" => tags::tag(call, parse(body)?).await,
         "UntagQueue" => tags::untag(call, parse(body)?).await,
         "ListQueueTags" => tags::list(call, parse(body)?),
-        "AddPermission" => permissions::add(call, parse(body)?).await,
-        "RemovePermission" => permissions::remove(call, parse(body)?).await,
+        "AddPermission" | "RemovePermission" => {
+            Err(Fault::new(Code::UnsupportedOperation, NO_POLICIES))
+        }
         _ => Err(unknown_action(action)),
     }
 }

@@ -16,6 +16,7 @@ use super::names::{QueueNaming, new_name};
 const CONTENT_BASED: &str = "ContentBasedDeduplication";
 const DATA_KEY_REUSE: &str = "KmsDataKeyReusePeriodSeconds";
 const DEDUP_SCOPE: &str = "DeduplicationScope";
+const KMS_KEY: &str = "KmsMasterKeyId";
 const MAX_SIZE: &str = "MaximumMessageSize";
 const POLICY: &str = "Policy";
 const REDRIVE_ALLOW: &str = "RedriveAllowPolicy";
@@ -38,7 +39,7 @@ const OPTIONAL_ATTRIBUTES: [&str; 10] = [
     "RedrivePolicy",
     REDRIVE_ALLOW,
     POLICY,
-    "KmsMasterKeyId",
+    KMS_KEY,
     DATA_KEY_REUSE,
     "MaxPriority",
     "MaxMessages",
@@ -65,6 +66,13 @@ const DEFAULT_RETENTION_SECONDS: u64 = 345_600;
 /// Maximum retention period in seconds. A queue without a TTL also reports this value.
 const MAX_RETENTION_SECONDS: u64 = 1_209_600;
 
+/// The reason for rejecting the attributes that request encryption.
+const NO_ENCRYPTION: &str =
+    "The broker does not encrypt its files. Omit the attribute, and encrypt the broker's disks.";
+/// The reason for rejecting a `Policy` or a permission.
+pub(crate) const NO_POLICIES: &str =
+    "The broker does not enforce IAM policies. Use the roles and prefixes of its tokens.";
+
 /// The settings of a queue in the SQS API.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
@@ -88,6 +96,13 @@ struct RedriveAllowPolicy {
 }
 
 impl Settings {
+    /// Returns the settings of an existing queue. Releases before 0.5.0 have stored protections that are not
+    /// enforced, and a client must not see those.
+    pub(crate) fn of_queue(config: QueueConfig, mut metadata: QueueMetadata) -> Self {
+        metadata.attributes.retain(|name, value| check_enforced(name, value).is_ok());
+        Self { config, metadata }
+    }
+
     /// Returns the name and the SQS default settings of a new queue.
     pub(crate) fn new(
         name: &str,
@@ -130,6 +145,7 @@ impl Settings {
         // Policies are JSON documents, often read from a file with a byte order mark.
         let is_json = matches!(name, "RedrivePolicy" | REDRIVE_ALLOW | POLICY);
         let value = if is_json { value.trim_start_matches('\u{feff}') } else { value };
+        check_enforced(name, value)?;
         match name {
             "VisibilityTimeout" => {
                 config.policy.ack_timeout_ms = number(name, value, 0..=43_200)? * 1_000;
@@ -146,14 +162,8 @@ impl Settings {
                 check_redrive_allow_policy(value)?;
                 self.store(name, value, "");
             }
-            POLICY => {
-                if !value.is_empty() && !is_object(value) {
-                    return Err(Fault::attribute(name, "Must be a JSON object."));
-                }
-                self.store(name, value, "");
-            }
-            "KmsMasterKeyId" => self.store(name, value, ""),
-            SSE => self.store_choice(name, value, ["false", "true"])?,
+            POLICY => self.store(name, value, ""),
+            KMS_KEY | SSE => (),
             "FifoQueue" if boolean(name, value)? == config.fifo => (),
             "FifoQueue" if config.fifo => {
                 let reason = "Modifying queue type is not supported. Create a new queue instead.";
@@ -234,15 +244,6 @@ impl Settings {
         }
     }
 
-    /// Returns the `Policy` attribute, whose statements are the permissions.
-    pub(crate) fn policy(&self) -> &str {
-        self.stored(POLICY).unwrap_or_default()
-    }
-
-    pub(crate) fn set_policy(&mut self, policy: &str) {
-        self.store(POLICY, policy, "");
-    }
-
     /// Returns the default long-poll duration.
     pub(crate) fn wait_seconds(&self) -> u64 {
         self.stored_number(WAIT, 0)
@@ -302,11 +303,8 @@ impl Settings {
             "DelaySeconds" => Some((config.delay_ms / 1_000).to_string()),
             WAIT => stored_or("0"),
             MAX_SIZE => stored_or("1048576"),
-            SSE => stored_or("false"),
-            DATA_KEY_REUSE if self.stored("KmsMasterKeyId").is_some() => stored_or("300"),
-            DATA_KEY_REUSE | "KmsMasterKeyId" | REDRIVE_ALLOW | POLICY => {
-                self.stored(name).map(str::to_owned)
-            }
+            SSE => Some("false".to_owned()),
+            DATA_KEY_REUSE | REDRIVE_ALLOW | POLICY => self.stored(name).map(str::to_owned),
             "QueueArn" => Some(naming.arn(queue)),
             "FifoQueue" if config.fifo => Some("true".to_owned()),
             CONTENT_BASED if config.fifo => stored_or("false"),
@@ -396,8 +394,25 @@ fn check_redrive_allow_policy(value: &str) -> Result<(), Fault> {
     }
 }
 
-fn is_object(text: &str) -> bool {
-    serde_json::from_str::<Value>(text).is_ok_and(|value| value.is_object())
+/// Rejects a value that requests encryption or access control, because the broker would not provide it.
+fn check_enforced(name: &str, value: &str) -> Result<(), Fault> {
+    match name {
+        SSE if boolean(name, value)? => Err(Fault::attribute(name, NO_ENCRYPTION)),
+        KMS_KEY if !value.is_empty() => Err(Fault::attribute(name, NO_ENCRYPTION)),
+        POLICY if !value.is_empty() => check_policy(value),
+        _ => Ok(()),
+    }
+}
+
+/// Accepts only a policy without statements.
+fn check_policy(text: &str) -> Result<(), Fault> {
+    let Ok(Value::Object(policy)) = serde_json::from_str(text) else {
+        return Err(Fault::attribute(POLICY, "Must be a JSON object."));
+    };
+    let is_inert = |(field, value): (&String, &Value)| {
+        matches!(field.as_str(), "Version" | "Id") || value.as_array().is_some_and(Vec::is_empty)
+    };
+    if policy.iter().all(is_inert) { Ok(()) } else { Err(Fault::attribute(POLICY, NO_POLICIES)) }
 }
 
 fn number(name: &str, value: &str, bounds: RangeInclusive<u64>) -> Result<u64, Fault> {
@@ -460,9 +475,8 @@ mod tests {
             ("RedrivePolicy", dead),
             ("RedriveAllowPolicy", allow),
             ("Policy", "{\"Statement\":[]}"),
-            ("KmsMasterKeyId", "alias/aws/sqs"),
             ("KmsDataKeyReusePeriodSeconds", "60"),
-            ("SqsManagedSseEnabled", "true"),
+            ("SqsManagedSseEnabled", "false"),
             ("MaxPriority", "31"),
             ("MaxMessages", "7"),
             ("MaxBytes", "7000"),
@@ -476,9 +490,19 @@ mod tests {
     }
 
     #[test]
-    fn queue_with_kms_key_reports_default_key_reuse_period() {
-        assert_eq!(shown(&[("KmsMasterKeyId", "key")], &["All"])[DATA_KEY_REUSE], "300");
-        assert_eq!(shown(&[], &[DATA_KEY_REUSE]), BTreeMap::new());
+    fn unenforced_protection_is_rejected_and_hidden_if_stored() {
+        let deny = r#"{"Statement":[{"Effect":"Deny","Principal":"*","Action":"sqs:*"}]}"#;
+        let allow = r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"1"},"Action":"sqs:*"}}"#;
+        for attribute in
+            [(SSE, "True"), (KMS_KEY, "alias/aws/sqs"), (POLICY, deny), (POLICY, allow)]
+        {
+            assert_eq!(queue(&[attribute]).unwrap_err().code, Code::InvalidAttributeValue);
+            let (_, plain) = queue(&[(WAIT, "1")]).unwrap();
+            let mut metadata = plain.metadata.clone();
+            metadata.attributes.extend(map(&[attribute]));
+            assert_eq!(Settings::of_queue(plain.config.clone(), metadata), plain);
+        }
+        assert_eq!(shown(&[(KMS_KEY, ""), (POLICY, "")], &["All"]), shown(&[], &["All"]));
     }
 
     #[test]
