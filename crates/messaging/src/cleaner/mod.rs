@@ -26,8 +26,8 @@
 //! **Invariant:** a tombstone expires only after a checkpoint has passed it. All earlier records of its
 //! key are then removed, so the key cannot reappear.
 //!
-//! **Invariant:** unless `delete.retention.ms` is 0, the last record or marker stays. Readers of Kafka topics
-//! wait for it to learn that they have reached the end.
+//! **Invariant:** the last record or marker of a topic's partition stays. Readers of Kafka topics wait for it
+//! to learn that they have reached the end.
 //!
 //! **Invariant:** a rewrite has no effect if its spans or the topic's settings have changed since the
 //! leader read them.

@@ -83,8 +83,7 @@ impl Policy {
             skew_ms,
             dirty_partitions: 0,
             rolled_ms: 0,
-            // A retention of 0 asks for the earliest possible removal of tombstones.
-            keeps_last_segment: settings.delete_retention_ms() > 0,
+            keeps_last_segment: true,
         }
     }
 

@@ -172,6 +172,13 @@ impl Keyed {
         self.messages.by_offset.get(&offset.0)
     }
 
+    /// Returns the publish time of the last message, if that is a tombstone.
+    #[must_use]
+    pub fn last_tombstone_ms(&self) -> Option<Millis> {
+        let (_, last) = self.messages.by_offset.get_max()?;
+        (last.size.body == 0).then_some(last.at_ms)
+    }
+
     /// Returns the offset of the first message published at or after `time`.
     #[must_use]
     pub fn since(&self, time: Millis) -> Offset {

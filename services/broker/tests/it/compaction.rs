@@ -94,6 +94,36 @@ async fn compaction_keeps_newest_message_per_key() {
 }
 
 #[tokio::test]
+async fn last_tombstone_outlasts_earlier_ones() {
+    const DAY: Duration = Duration::from_secs(86_400);
+    let broker = Broker::start_with_manual_clock().await;
+    broker.put("/v1/topics/t", json!({ "compact_by_key": true })).await;
+    for (key, body) in [("a", "1"), ("a", "")] {
+        publish(&broker, key, body).await;
+    }
+    broker.advance(DAY / 24);
+    publish(&broker, "b", "").await;
+    let offsets = |page: &Value| -> Vec<Value> {
+        page["messages"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|message| message["offset"].clone())
+            .collect()
+    };
+    let page = eventually("the first tombstone has expired", async || {
+        broker.advance(DAY * 2);
+        let page = broker.get(MESSAGES).await;
+        (offsets(&page).len() < 2).then_some(page)
+    })
+    .await;
+    assert_eq!(offsets(&page), [2]);
+    let broker = broker.restart().await;
+    assert_eq!(offsets(&broker.get(MESSAGES).await), [2]);
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn compacted_topic_rejects_keyless_messages_and_incompatible_settings() {
     let broker = Broker::start().await;
     let compacted = json!({ "partitions": 2, "compact_by_key": true });

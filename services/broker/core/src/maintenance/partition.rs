@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use messaging::catalog::Topic;
+use messaging::cleaner;
 use messaging::ids::{Epoch, Millis, Name, SubscriptionId};
 use messaging::partition::PartitionCommand;
+use messaging::partition::keyed::{Keyed, TOMBSTONE_MS};
 use messaging::relocation::MessageStore;
 use messaging::subscription::Delivered;
 
@@ -14,14 +16,19 @@ use super::retention_losses::{LossTotal, RetentionLosses};
 use super::{Cleaner, MAX_PROGRESS, Relocator};
 use crate::catalog::configure::configure_partition;
 use crate::catalog::{segments, upgrade};
-use crate::directory::{Directory, PartitionHandle};
+use crate::directory::{Directory, PartitionHandle, is_coordinator_topic};
 use crate::error::MessageError;
 use crate::exchanges::Exchanges;
+use crate::features::Feature;
 use crate::moves::{Forwarders, MoverHandle, SubscriptionDeadLetters};
 use crate::replicas::{LeaderTask, NextRun, TransferJob};
-use crate::route::{OnFullDisk, OpContext};
+use crate::route::{OnFullDisk, OpContext, propose_leading};
 use crate::storage::state_machine::PartitionMachine;
 use crate::webhooks::{Pushers, Webhooks};
+
+/// The age of a last tombstone at which its keyed partition is converted. The margin is wide, because
+/// other entries than a trim also remove expired tombstones.
+const LAST_TOMBSTONE_MS: u64 = TOMBSTONE_MS / 2;
 
 /// The leader task of a partition. It also runs the partition's webhook pushers and forwarders.
 pub(crate) struct PartitionMaintenance {
@@ -171,6 +178,7 @@ impl LeaderTask for PartitionMaintenance {
                 None => None,
             };
         }
+        let conversion_due = keep_last_tombstone(ctx, work.last_tombstone_ms, now).await?;
         if work.trim {
             ctx.propose(&PartitionCommand::Trim, OnFullDisk::Allow).await?;
         }
@@ -180,7 +188,7 @@ impl LeaderTask for PartitionMaintenance {
         if more {
             return Ok(NextRun::Now);
         }
-        let due_times = [work.next_due, upgrade_due, self.segments_due];
+        let due_times = [work.next_due, upgrade_due, conversion_due, self.segments_due];
         match failure {
             Some(error) => Err(error),
             None => Ok(NextRun::Due(due_times.into_iter().flatten().min())),
@@ -198,8 +206,33 @@ struct DueWork {
     needs_upgrade: bool,
     /// The partition is keyed, and does not know the start of its log.
     lacks_log_start: bool,
+    /// Set if the partition is keyed, and ends with a tombstone.
+    last_tombstone_ms: Option<Millis>,
     cleaning: Option<CleaningState>,
     retention_losses: Vec<LossTotal>,
+}
+
+/// Hands a keyed partition to the cleaner before its last message, a tombstone, expires. The cleaner keeps
+/// that message, whereas the keyed index would remove it. Returns the time of the next call.
+async fn keep_last_tombstone(
+    ctx: &OpContext<PartitionHandle>,
+    published_ms: Option<Millis>,
+    now: Millis,
+) -> Result<Option<Millis>, MessageError> {
+    let Some(published_ms) = published_ms else { return Ok(None) };
+    if is_coordinator_topic(ctx.handle.topic.as_str()) {
+        return Ok(None);
+    }
+    let due_ms = published_ms.saturating_add(LAST_TOMBSTONE_MS);
+    if now < due_ms {
+        return Ok(Some(due_ms));
+    }
+    if !ctx.node().supports(Feature::Cleaner).await {
+        return Ok(None);
+    }
+    propose_leading(&ctx.group, ctx.term()?, cleaner::conversion(now), OnFullDisk::Allow).await?;
+    // The next run starts the cleaner's job.
+    Ok(Some(now))
 }
 
 /// Logs a subscription's delivery progress. Returns true if more is due.
@@ -259,6 +292,7 @@ fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
         is_sparse,
         needs_upgrade,
         lacks_log_start: machine.state.keyed().is_some() && !machine.state.has_log_state(),
+        last_tombstone_ms: machine.state.keyed().and_then(Keyed::last_tombstone_ms),
         cleaning,
         retention_losses: RetentionLosses::totals(&machine.state),
     }

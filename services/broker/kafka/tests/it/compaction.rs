@@ -83,22 +83,9 @@ async fn cleaned_batch_keeps_its_codec_and_base_offset() {
 }
 
 #[tokio::test]
-async fn fetch_passes_expired_tombstones_at_end_of_log() {
-    let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
-    create(&mut client, "0").await;
-    produce(&mut client, Codec::Uncompressed, &[("a", Some("1")), ("b", Some(""))]).await;
-    produce(&mut client, Codec::Uncompressed, &[("a", None), ("c", None)]).await;
-    wait_for_offsets(&mut client, &[1]).await;
-    let batches = fetch(&mut client, 2).await;
-    let headers = batches.iter().map(|batch| (batch.base_offset(), batch.record_count()));
-    assert_eq!(headers.collect::<Vec<_>>(), [(3, 0)]);
-    broker.stop().await;
-}
-
-#[tokio::test]
 async fn last_tombstones_expire_only_after_later_write() {
     let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
-    create(&mut client, "1").await;
+    create(&mut client, "0").await;
     produce(&mut client, Codec::Uncompressed, &[("a", Some("1")), ("b", Some(""))]).await;
     produce(&mut client, Codec::Uncompressed, &[("a", None), ("c", None)]).await;
     wait_for_offsets(&mut client, &[1, 2, 3]).await;
