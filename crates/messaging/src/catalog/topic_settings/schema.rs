@@ -197,7 +197,7 @@ pub const TOPIC_SETTINGS: &[SettingSchema] = &[
     setting(
         "min.insync.replicas",
         int(1),
-        "The number of replicas that must be up for a write with acks=all. A majority always must.",
+        "The number of replicas that must have a write with acks=all. A majority always must.",
     )
     .or("1")
     .inherits("min.insync.replicas"),

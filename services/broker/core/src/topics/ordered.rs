@@ -6,24 +6,29 @@
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
+use consensus::NodeId;
 use futures_util::future::{BoxFuture, ready};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use kafka::produced_batch::ValidBatch;
 use messaging::frame::{self, Records};
 use messaging::partition::{
     AppendBatch, BatchInfo, BatchOrigin, Fenced, Key, PartitionReply, RecordSequence,
 };
+use serde::{Deserialize, Serialize};
 
 use super::Topics;
 use super::publish::{Appended, PartitionReceipt, command, published};
+use super::read::Locate;
 use crate::catalog::configure::confirm_gap;
 use crate::directory::{PartitionHandle, RouteTarget, TopicHandle};
-use crate::error::MessageError;
+use crate::error::{LogError, MessageError};
+use crate::retry::Backoff;
 use crate::route::served_by::ServedBy;
-use crate::route::{OnFullDisk, propose_in_order};
+use crate::route::{OnFullDisk, OpKind, PeerRequest, propose_in_order};
 use crate::storage_limits::{MAX_EXEMPT_TOMBSTONE_BYTES, StoragePermit};
 
 /// A Kafka producer's batch in the form in which the log stores it.
@@ -73,6 +78,20 @@ pub struct AdmittedBatch {
     storage_permit: StoragePermit,
     /// The start of the publish on the local clock, for the duration metric.
     started: Instant,
+}
+
+/// Delay between the reads on a replica that has not caught up.
+const REPLICA_BACKOFF: Backoff = Backoff::constant_ms(50);
+
+/// A linearizable read on one replica, which returns only after that replica has applied every committed
+/// entry. It has the encoding of its [`Locate`].
+#[derive(Debug, Serialize, Deserialize)]
+struct ReplicaRead(Locate);
+
+impl PeerRequest for ReplicaRead {
+    const KIND: OpKind = OpKind::Locate;
+    const IDEMPOTENT: bool = true;
+    type Reply = u64;
 }
 
 /// Resolves once a batch is durable.
@@ -175,6 +194,42 @@ impl Topics {
             }
             None => frame::encode(now_ms, &publish(None), &records),
         }
+    }
+
+    /// Waits until `count` replicas have every batch that was committed before the call. Returns false
+    /// if fewer have them after `timeout`.
+    pub fn await_replicas<'a>(
+        &'a self,
+        partition: &'a PartitionHandle,
+        count: usize,
+        timeout: Duration,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let waits = FuturesUnordered::new();
+            for node in partition.replica_nodes() {
+                waits.push(self.await_replica(partition, node));
+            }
+            tokio::time::timeout(timeout, waits.take(count).count()).await == Ok(count)
+        })
+    }
+
+    async fn await_replica(&self, partition: &PartitionHandle, node: NodeId) {
+        while let Err(error) = self.read_on_replica(partition, node).await {
+            tracing::debug!(%error, "a replica has not confirmed a batch");
+            REPLICA_BACKOFF.sleep().await;
+        }
+    }
+
+    async fn read_on_replica(
+        &self,
+        partition: &PartitionHandle,
+        node: NodeId,
+    ) -> Result<(), MessageError> {
+        if node == self.node.id() {
+            let group = partition.route.group().ok_or(LogError::NoLocalReplica)?;
+            return Ok(group.barrier().await?);
+        }
+        self.router.call(node, partition.id(), &ReplicaRead(Locate::LATEST)).await.map(drop)
     }
 
     /// Returns the start of a partition's log, if this broker has a replica of it.

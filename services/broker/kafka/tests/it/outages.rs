@@ -19,7 +19,7 @@ use crate::brokers::{
 };
 use crate::client::Client;
 use crate::groups::{GROUP, join_request, new_member_id, sync_request};
-use crate::requests::metadata_request;
+use crate::requests::{batch, metadata_request};
 
 async fn connect_as(library: &str, address: SocketAddr) -> Client {
     let mut client = Client::connect(address).await;
@@ -199,5 +199,24 @@ fn pause_of_coordinator_does_not_count_against_session() {
         assert_eq!(client.call(heartbeat.clone()).await.error_code, ResponseCode::NONE);
         sleep(BEYOND_SESSION).await;
         assert_eq!(client.call(heartbeat).await.error_code, ErrorCode::UnknownMemberId);
+    });
+}
+
+#[test]
+fn write_waits_for_every_replica_that_min_insync_replicas_demands() {
+    simulator::test(async |world| {
+        let (cluster, addresses) = start_default_cluster(&world).await;
+        let settings = json!({ "replicas": 3, "settings": { "min.insync.replicas": 3 } });
+        cluster.put(0, "/v1/topics/strict", settings).await;
+        let leader = cluster.leader_of_topic(0, "strict").await;
+        let mut client = connect_when_ready(addresses[leader], Auth::Off, 3).await;
+        client.wait_for_leaders("strict").await;
+        assert_eq!(client.produce("strict", batch(&["a"])).await.error_code, ResponseCode::NONE);
+
+        // The leader has not noticed the loss yet, and the majority commits the batch.
+        cluster.isolate((leader + 1) % 3);
+        let produced = client.produce("strict", batch(&["b"])).await;
+        assert_eq!(produced.error_code, ErrorCode::NotEnoughReplicasAfterAppend);
+        cluster.stop().await;
     });
 }

@@ -20,6 +20,7 @@ use broker_core::error::LogError;
 use broker_core::topics::ordered::{AdmittedBatch, NewBatch, PendingAppend};
 use bytes::Bytes;
 use chassis::budget::Charge;
+use futures_util::future::join_all;
 use kafka::compression::Codec;
 use kafka::produced_batch::{ProducedBatch, Rejection};
 use kafka::protocol::Uuid;
@@ -36,6 +37,7 @@ use crate::client::Client;
 use crate::trace::{BatchSummary, MAX_PARTITION_SPANS, Partition, PublishSpan, Tracer};
 use crate::{errors, routing};
 use convert::convert;
+use in_sync::ReplicaDemand;
 use late_retry::SequenceRange;
 use sequences::{OldestBatches, TrackedBatch};
 use transaction::{AddedPartitions, IMPLICIT_ADD_VERSION};
@@ -105,6 +107,7 @@ struct AcceptedBatch {
     tracked: Option<TrackedBatch>,
     sequence: Option<RecordSequence>,
     range: Option<SequenceRange>,
+    demand: Option<ReplicaDemand>,
 }
 
 struct ProposedBatch {
@@ -116,6 +119,7 @@ struct ProposedBatch {
     /// `None` unless the producer is idempotent.
     tracked: Option<TrackedBatch>,
     range: Option<SequenceRange>,
+    demand: Option<ReplicaDemand>,
 }
 
 /// The facts about a request that apply to all of its batches.
@@ -268,7 +272,7 @@ impl Producer {
             return Err(error.clone().into());
         }
         client.check_serves(partition).await?;
-        client.check_in_sync_replicas(topic, partition, context.acks)?;
+        let demand = client.check_in_sync_replicas(topic, partition, context.acks)?;
 
         let mut summary = BatchSummary::default();
         let mut append_time = None;
@@ -299,29 +303,50 @@ impl Producer {
             sequence = Some(recorded.map_err(errors::of_partition)?);
         }
         let partition = partition.clone();
-        Ok(AcceptedBatch { admitted, partition, summary, append_time, tracked, sequence, range })
+        Ok(AcceptedBatch {
+            admitted,
+            partition,
+            summary,
+            append_time,
+            tracked,
+            sequence,
+            range,
+            demand,
+        })
     }
 }
 
 impl AcceptedBatch {
     async fn propose(self, tracer: Tracer<'_>, named: Partition<'_>) -> ProposedBatch {
-        let Self { admitted, partition, summary, append_time, tracked, sequence, range } = self;
+        let Self { admitted, partition, summary, append_time, tracked, sequence, range, demand } =
+            self;
         let span = tracer.publish_span(named, &summary);
         let topics = &tracer.client.broker().topics;
         let append = span.instrument(topics.append_in_order(admitted, sequence)).await;
-        ProposedBatch { append, partition, span, append_time, tracked, range }
+        ProposedBatch { append, partition, span, append_time, tracked, range, demand }
     }
 }
 
 impl ProposedRequest {
     /// Waits until every batch has an outcome.
     pub(crate) async fn into_response(self, client: &Client) -> ProduceResponse {
-        let mut topics = Vec::with_capacity(self.topics.len());
+        let mut topics: Vec<TopicProduceResponse> = Vec::with_capacity(self.topics.len());
+        // The positions in the response of the batches that wait for more replicas than a majority.
+        let mut positions = Vec::new();
+        let mut waits = Vec::new();
         for topic in self.topics {
             let mut results = Vec::with_capacity(topic.partitions.len());
             for ProposedPartition { index, batch } in topic.partitions {
                 let outcome = match batch {
-                    Ok(batch) => batch.commit(client).await.map_err(Rejection::from),
+                    Ok(mut batch) => {
+                        let demand = batch.demand.take();
+                        let committed = batch.commit(client).await;
+                        if let Some(demand) = demand.filter(|_| is_success(&committed)) {
+                            positions.push((topics.len(), results.len()));
+                            waits.push(demand.await_replicas(client));
+                        }
+                        committed.map_err(Rejection::from)
+                    }
                     Err(rejection) => Err(rejection),
                 };
                 let result = outcome.unwrap_or_else(|rejection| rejected(client, rejection));
@@ -330,8 +355,19 @@ impl ProposedRequest {
             let topic = TopicProduceResponse::default().name(topic.name).topic_id(topic.id);
             topics.push(topic.partition_responses(results));
         }
+        for ((topic, partition), replicated) in positions.into_iter().zip(join_all(waits).await) {
+            if let Err(error) = replicated {
+                let result = &mut topics[topic].partition_responses[partition];
+                *result = rejected(client, error.into()).index(result.index);
+            }
+        }
         ProduceResponse::default().responses(topics)
     }
+}
+
+/// Returns true if the producer would report the batch as stored.
+fn is_success(committed: &Result<PartitionProduceResponse, Error>) -> bool {
+    committed.as_ref().err().is_none_or(|error| error.code == ErrorCode::DuplicateSequenceNumber)
 }
 
 fn rejected(client: &Client, rejection: Rejection) -> PartitionProduceResponse {
@@ -351,7 +387,7 @@ fn rejected(client: &Client, rejection: Rejection) -> PartitionProduceResponse {
 impl ProposedBatch {
     /// Waits for the commit.
     async fn commit(self, client: &Client) -> Result<PartitionProduceResponse, Error> {
-        let Self { append, partition, span, append_time, tracked, range } = self;
+        let Self { append, partition, span, append_time, tracked, range, .. } = self;
         let result = match span.instrument(append).await {
             Ok(appended) => Ok(appended.first.cast_signed()),
             Err(error) => {
