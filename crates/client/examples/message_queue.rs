@@ -2,7 +2,6 @@
 //!
 //! Run `quartet up --detach`, then `cargo run -p client --example message_queue`.
 
-use client::api::broker::QueueSpec;
 use client::app::Clients;
 use client::broker::{Message, Payload, SendOptions, Source};
 use client::{BoxError, CancellationToken};
@@ -10,7 +9,7 @@ use client::{BoxError, CancellationToken};
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let broker = Clients::from_env()?.broker;
-    broker.put_queue("thumbnails", &QueueSpec::default()).await?;
+    broker.create_queue("thumbnails").await?;
     let job = Payload::json(&"cat.png")?;
     broker.producer().send("thumbnails", job, &SendOptions::default()).await?;
 

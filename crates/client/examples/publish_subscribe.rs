@@ -2,7 +2,6 @@
 //!
 //! Run `quartet up --detach`, then `cargo run -p client --example publish_subscribe`.
 
-use client::api::broker::{SubscriptionSpec, TopicSpec};
 use client::app::Clients;
 use client::broker::{Message, Payload, Source};
 use client::{BoxError, CancellationToken};
@@ -12,9 +11,9 @@ const SUBSCRIPTIONS: [&str; 2] = ["newsletter", "analytics"];
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let broker = Clients::from_env()?.broker;
-    broker.put_topic("signups", &TopicSpec::default()).await?;
+    broker.create_topic("signups").await?;
     for name in SUBSCRIPTIONS {
-        broker.put_subscription("signups", name, &SubscriptionSpec::default()).await?;
+        broker.create_subscription("signups", name).await?;
     }
 
     // No consumer is running yet. Each subscription retains the event until it is acknowledged.

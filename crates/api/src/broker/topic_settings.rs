@@ -38,7 +38,7 @@ pub struct TopicPutRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compact_by_key: Option<bool>,
     /// The hash function that selects the partition of a key. It is fixed at creation. Default:
-    /// `fnv` for a new topic, unchanged for an existing one.
+    /// `murmur2` for a new topic, unchanged for an existing one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_hash: Option<KeyHash>,
     /// Further settings under the names of Kafka's topic settings, such as `compression.type` and

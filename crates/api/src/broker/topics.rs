@@ -35,7 +35,7 @@ extensible! {
         pub compact_by_key: Option<bool>,
     } added {
         /// The hash function that selects the partition of a key. It is fixed at creation. Default:
-        /// `fnv` for a new topic, unchanged for an existing one.
+        /// `murmur2` for a new topic, unchanged for an existing one.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub key_hash: Option<KeyHash>,
     }
@@ -71,7 +71,7 @@ extensible! {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         pub placement: Vec<GroupView>,
     } added {
-        /// The hash function that selects the partition of a key. Absent for `fnv`.
+        /// The hash function that selects the partition of a key. A broker of release 0.4.0 omits `fnv`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub key_hash: Option<KeyHash>,
     }
@@ -89,9 +89,9 @@ extensible! {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum KeyHash {
-    /// The default of a topic that is created over REST.
+    /// That of the topics which releases before 0.5.0 have created over REST.
     Fnv,
-    /// That of Kafka's Java client, and of a topic that a Kafka client creates.
+    /// That of Kafka's Java client, and the default of a new topic.
     Murmur2,
 }
 

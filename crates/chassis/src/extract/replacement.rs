@@ -19,11 +19,17 @@ const CONFIG: &str = "config";
 
 /// The body of a `PUT` request: a resource's settings, or the whole document that `GET` returned.
 ///
-/// An empty body counts as `{}`.
+/// An absent body has the settings `{}`.
 #[derive(Clone, Debug)]
 pub struct Replacement(Bytes);
 
 impl Replacement {
+    /// Returns true if the request has no body, or only whitespace.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Decodes the settings, which are at the top level or under `config`.
     ///
     /// `identity` lists the fields that name the resource, with their values from the path.
@@ -37,9 +43,10 @@ impl Replacement {
         identity: &[(&str, &str)],
         read_only: &[&str],
     ) -> Result<T, Problem> {
-        match unwrap_settings(&self.0, identity, read_only)? {
+        let document: &[u8] = if self.is_absent() { b"{}" } else { &self.0 };
+        match unwrap_settings(document, identity, read_only)? {
             Some(settings) => decode_fragment(&settings),
-            None => decode_json(&self.0),
+            None => decode_json(document),
         }
     }
 }
@@ -51,7 +58,7 @@ impl<S: Send + Sync> FromRequest<S> for Replacement {
         let headers = std::mem::take(request.headers_mut());
         let body = read(request).await?;
         if strip_bom(&body).iter().all(u8::is_ascii_whitespace) {
-            return Ok(Self(Bytes::from_static(b"{}")));
+            return Ok(Self(Bytes::new()));
         }
         check_content_type(&headers)?;
         check_object(&body)?;

@@ -1,7 +1,7 @@
 //! Creates a resource, or changes only the settings that the user named.
 //!
 //! The flags of a command become a JSON merge patch (RFC 7396), which is sent with `PATCH`. If the
-//! resource does not exist, the same settings create it with `PUT`. A server without `PATCH`
+//! resource does not exist, the same settings create it with a conditional `PUT`. A server without `PATCH`
 //! responds with 405; the patch is then applied here to the current settings, which is not atomic.
 
 use std::path::Path;
@@ -181,8 +181,8 @@ pub(super) struct Resource<Spec, View, Saved> {
 /// The effect of creating a resource that another client has created since it was read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Creation {
-    /// All settings of the other client are replaced.
-    AllFields,
+    /// The creation fails, and the flags are applied as a patch.
+    Conditional,
     /// Only the top-level fields that the flags name are replaced. The gateway supports this for routes.
     OwnFields,
 }
@@ -195,7 +195,7 @@ impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
         patch: &Patch,
         spec: Option<&Path>,
     ) -> anyhow::Result<Response<Saved>> {
-        self.apply_with(patch, spec, Creation::AllFields).await
+        self.apply_with(patch, spec, Creation::Conditional).await
     }
 
     /// Like [`Self::apply`], with a choice of how to create the resource.
@@ -220,6 +220,13 @@ impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
                         let fields: Vec<_> = fields.map(String::as_str).collect();
                         let create = self.requests.put_json(&self.initial(patch)?);
                         return Ok(http::send(create.replace_fields(&fields)).await?);
+                    }
+                    None if has_patch => {
+                        let create = self.requests.put_json(&self.initial(patch)?).if_absent();
+                        return Ok(match http::send(create).await {
+                            Err(error) if error.status == Some(412) => http::send(update).await?,
+                            result => result?,
+                        });
                     }
                     None => self.initial(patch)?,
                     // The 404 was about something that the settings refer to, or another client

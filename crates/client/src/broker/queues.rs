@@ -31,6 +31,11 @@ impl SendOptions {
 }
 
 impl Broker {
+    /// Creates a queue with the default settings. An existing queue keeps its own.
+    pub async fn create_queue(&self, queue: &str) -> Result<QueueView, Error> {
+        self.requests().queue(queue).create().parse_as().fetch().await
+    }
+
     /// Creates a queue or replaces its settings.
     pub async fn put_queue(&self, queue: &str, spec: &QueueSpec) -> Result<QueueView, Error> {
         self.requests().queue(queue).put(spec).parse_as().fetch().await

@@ -45,6 +45,11 @@ impl Read {
 }
 
 impl Broker {
+    /// Creates a topic with the default settings. An existing topic keeps its own.
+    pub async fn create_topic(&self, topic: &str) -> Result<TopicView, Error> {
+        self.requests().topic(topic).create().fetch().await
+    }
+
     /// Creates a topic or replaces its settings.
     pub async fn put_topic(&self, topic: &str, spec: &TopicSpec) -> Result<TopicView, Error> {
         self.requests().topic(topic).put(spec).fetch().await
@@ -143,6 +148,15 @@ impl Broker {
     /// remaining ones.
     pub async fn stream_matching(&self, pattern: &str, from: &str) -> Result<Events, Error> {
         self.requests().stream_matching(pattern, from).open().await
+    }
+
+    /// Creates a subscription with the default settings. An existing subscription keeps its own.
+    pub async fn create_subscription(
+        &self,
+        topic: &str,
+        name: &str,
+    ) -> Result<SubscriptionView, Error> {
+        self.requests().subscription(topic, name).create().parse_as().fetch().await
     }
 
     /// Creates a subscription or replaces its settings.

@@ -8,7 +8,6 @@ use std::fmt::Display;
 use api::coordinator::{DeleteReply, KeyPage, KeyValue, PutReply};
 use api::headers;
 use api::replica::{Page, PrefixDeleted, Written};
-use http::header::{IF_MATCH, IF_NONE_MATCH};
 
 use super::{Opaque, Request};
 
@@ -58,16 +57,6 @@ impl<T: KeyRead> Request<T> {
 }
 
 impl<T: KeyWrite> Request<T> {
-    /// Applies the write only if the key has this ETag.
-    pub fn if_match(self, etag: Option<&str>) -> Self {
-        self.header(IF_MATCH.as_str(), etag)
-    }
-
-    /// Applies the write only if the key does not exist.
-    pub fn if_absent(self) -> Self {
-        self.header(IF_NONE_MATCH.as_str(), Some("*"))
-    }
-
     /// Sets the acknowledgement level, such as `quorum` (replica only).
     pub fn ack_level(self, level: Option<&str>) -> Self {
         self.parameter("ack", level)

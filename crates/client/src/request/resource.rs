@@ -2,6 +2,7 @@
 
 use std::marker::PhantomData;
 
+use http::header::{IF_MATCH, IF_NONE_MATCH};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -19,6 +20,18 @@ pub struct Resource<Spec, View, Saved = View> {
     types: PhantomData<fn(Spec, View) -> Saved>,
 }
 
+impl<T> Request<T> {
+    /// Applies the write only if the key or the object has this ETag.
+    pub fn if_match(self, etag: Option<&str>) -> Self {
+        self.header(IF_MATCH.as_str(), etag)
+    }
+
+    /// Applies the write only if the key or the object does not exist.
+    pub fn if_absent(self) -> Self {
+        self.header(IF_NONE_MATCH.as_str(), Some("*"))
+    }
+}
+
 impl RequestFactory {
     pub(crate) fn resource<Spec, View, Saved>(
         &self,
@@ -34,6 +47,11 @@ impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
     /// Reads the object.
     pub fn get(&self) -> Request<View> {
         self.factory.get(self.route, &self.names())
+    }
+
+    /// Creates a topic, subscription or queue with the default settings. An existing one keeps its own.
+    pub fn create(&self) -> Request<Saved> {
+        self.factory.put(self.route, &self.names())
     }
 
     /// Creates the object or replaces all the settings that `Spec` has.

@@ -214,3 +214,35 @@ fn patch_racing_with_delete_never_recreates_resource() {
         cluster.stop().await;
     });
 }
+
+#[tokio::test]
+async fn put_without_body_only_creates() {
+    let broker = Broker::start().await;
+    let put = async |path: &str| broker.request(Method::PUT, path).send().await.unwrap();
+    let resources = [
+        ("/v1/queues/q", json!({ "fifo": true, "max_deliveries": 2 })),
+        ("/v1/topics/t", json!({ "retention": { "seconds": 60 } })),
+        ("/v1/topics/t/subscriptions/s", json!({ "filter": { "region": "eu" } })),
+        ("/v1/exchanges/e", json!({ "alternate_exchange": "amq.fanout" })),
+    ];
+    for (path, patch) in resources {
+        let (first, second) = tokio::join!(put(path), put(path));
+        let mut statuses = [first.status().as_u16(), second.status().as_u16()];
+        statuses.sort_unstable();
+        assert_eq!(statuses, [200, 201], "{path}");
+        let defaults = first.headers()["etag"].clone();
+        let patched = broker.request(Method::PATCH, path).json(&patch).send().await.unwrap();
+        assert_ne!(patched.headers()["etag"], defaults, "{path}");
+        for repeated in [put(&format!("{path}?dry_run=true")).await, put(path).await] {
+            assert_eq!(repeated.status(), 200, "{path}");
+            assert_eq!(repeated.headers()["etag"], patched.headers()["etag"], "{path}");
+        }
+        let reset = broker.request(Method::PUT, path).json(&json!({})).send().await.unwrap();
+        assert_eq!(reset.headers()["etag"], defaults, "{path}");
+    }
+    // These resources have no default settings.
+    for path in ["/v1/queues/q/capture", "/v1/storage-limits/q", "/v1/cluster/copy-limit"] {
+        assert_eq!(put(path).await.status(), 400, "{path}");
+    }
+    broker.stop().await;
+}

@@ -70,3 +70,25 @@ async fn invalid_or_contradictory_settings_create_nothing() {
     assert_eq!(broker.get("/v1/topics").await["topics"], json!([]));
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn new_topic_hashes_keys_as_java_client_and_existing_one_keeps_its_hash() {
+    let broker = Broker::start().await;
+    assert_eq!(
+        broker.put("/v1/topics/new", json!({ "partitions": 8 })).await["key_hash"],
+        "murmur2"
+    );
+    // These are the partitions that Kafka's default partitioner selects.
+    for (key, partition) in [("alice", 5), ("bob", 6), ("carol", 2), ("dave", 6)] {
+        let published = broker.post_raw("/v1/topics/new/messages", &[("x-key", key)], "m").await;
+        let appended: Value = published.json().await.unwrap();
+        assert_eq!(appended[0]["partition"], partition);
+    }
+    broker.put("/v1/topics/old", json!({ "key_hash": "fnv" })).await;
+    let mut view = broker.put("/v1/topics/old", json!({ "partitions": 2 })).await;
+    assert_eq!(view["key_hash"], "fnv");
+    view["name"] = "copy".into();
+    view["replicas"] = Value::Null;
+    assert_eq!(broker.put("/v1/topics/copy", view).await["key_hash"], "fnv");
+    broker.stop().await;
+}

@@ -154,31 +154,58 @@ pub(crate) async fn run(session: &Session, command: ExchangeCommand) -> anyhow::
     }
 }
 
+/// Maximum number of times that `create` reads and writes an exchange which other clients keep changing.
+const MAX_CREATE_ATTEMPTS: u32 = 10;
+
 async fn create(
     session: &Session,
     broker: &BrokerRequests,
     args: CreateArgs,
 ) -> anyhow::Result<()> {
-    let mut spec = match http::send(broker.exchange(&args.exchange)).await {
-        Err(error) if error.status == Some(404) => ExchangeSpec::default(),
-        response => http::parse(&response?)?.spec,
+    let mut attempts = 1;
+    let response = loop {
+        let put = match http::send(broker.exchange(&args.exchange)).await {
+            Err(error) if error.status == Some(404) => {
+                let spec = args.applied_to(ExchangeSpec::default())?;
+                broker.put_exchange(&args.exchange, &spec).if_absent()
+            }
+            current => {
+                let current = current?;
+                let spec = args.applied_to(http::parse(&current)?.spec)?;
+                broker.put_exchange(&args.exchange, &spec).if_match(current.reply().header("etag"))
+            }
+        };
+        match http::send(put).await {
+            // Another client has changed the exchange since the read.
+            Err(error) if error.status == Some(412) && attempts < MAX_CREATE_ATTEMPTS => {
+                attempts += 1
+            }
+            response => break response?,
+        }
     };
-    spec.kind = args.kind.map_or(spec.kind, Into::into);
-    if let Some(delayed_type) = args.delayed_type {
-        let is_delayed = spec.kind == ExchangeType::DelayedMessage;
-        anyhow::ensure!(is_delayed, "--delayed-type needs --type x-delayed-message");
-        spec.arguments.insert("x-delayed-type".to_owned(), delayed_type.into());
-    }
-    spec.auto_delete = args.auto_delete.unwrap_or(spec.auto_delete);
-    spec.internal = args.internal.unwrap_or(spec.internal);
-    spec.durable = args.durable.unwrap_or(spec.durable);
-    if args.alternate_exchange.is_some() || args.unset.is_some() {
-        spec.alternate_exchange = args.alternate_exchange;
-    }
-    if let Some(exchange) = session.call(broker.put_exchange(&args.exchange, &spec)).await? {
+    if let Some(exchange) = session.render(&response)? {
         table(&[exchange]);
     }
     Ok(())
+}
+
+impl CreateArgs {
+    /// Returns `spec` with the settings that the flags name.
+    fn applied_to(&self, mut spec: ExchangeSpec) -> anyhow::Result<ExchangeSpec> {
+        spec.kind = self.kind.map_or(spec.kind, Into::into);
+        if let Some(delayed_type) = &self.delayed_type {
+            let is_delayed = spec.kind == ExchangeType::DelayedMessage;
+            anyhow::ensure!(is_delayed, "--delayed-type needs --type x-delayed-message");
+            spec.arguments.insert("x-delayed-type".to_owned(), delayed_type.as_str().into());
+        }
+        spec.auto_delete = self.auto_delete.unwrap_or(spec.auto_delete);
+        spec.internal = self.internal.unwrap_or(spec.internal);
+        spec.durable = self.durable.unwrap_or(spec.durable);
+        if self.alternate_exchange.is_some() || self.unset.is_some() {
+            spec.alternate_exchange.clone_from(&self.alternate_exchange);
+        }
+        Ok(spec)
+    }
 }
 
 async fn show(session: &Session, broker: &BrokerRequests, name: &str) -> anyhow::Result<()> {

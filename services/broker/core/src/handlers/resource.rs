@@ -56,6 +56,8 @@ pub enum Change {
     Queue(Box<QueueDefinition>),
     /// The first command that has an effect is atomic with the precondition. The others follow it.
     Commands(Vec<Command>),
+    /// Leaves an existing resource as it is. The change only names the resource.
+    Skipped(Box<Self>),
 }
 
 impl From<Command> for Change {
@@ -86,6 +88,23 @@ pub fn put<'a>(
         let before = broker.node.local_catalog().await.map_err(AdminError::from)?;
         let status = put_status(command.commit(broker).await?);
         Ok(read_committed(broker, resource, &before, &edit).await?.with_status(status))
+    })
+}
+
+/// Atomically creates a resource with `edit`, or returns the existing one unchanged.
+pub fn create<'a>(
+    broker: &'a Broker,
+    options: &'a WriteOptions,
+    resource: &'a dyn Resource,
+    edit: &'a Edit<'a>,
+) -> Outcome<'a> {
+    Box::pin(async move {
+        let create_if_missing = |catalog: &Catalog| {
+            let change = edit(catalog)?;
+            let exists = resource.describe(broker, catalog).is_ok();
+            Ok(if exists { Change::Skipped(Box::new(change)) } else { change })
+        };
+        update(broker, options, resource, &create_if_missing).await
     })
 }
 
@@ -237,22 +256,30 @@ impl Change {
                     command.try_on(broker, catalog)?;
                 }
             }
+            Self::Skipped(_) => {}
         }
         Ok(())
     }
 
     /// Waits until the stored settings of the resource are in effect. Does not commit the change.
-    async fn settle(&self, broker: &Broker, catalog: &Catalog) -> Result<(), AdminError> {
-        match self {
-            Self::Topic(topic) => broker.catalog.settle_topic(&topic.name).await,
-            Self::Queue(queue) => broker.catalog.settle_queue(&queue.name).await,
-            Self::Commands(commands) => {
-                for command in commands {
-                    command.settle(broker, catalog).await?;
+    fn settle<'a>(
+        &'a self,
+        broker: &'a Broker,
+        catalog: &'a Catalog,
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
+        Box::pin(async move {
+            match self {
+                Self::Topic(topic) => broker.catalog.settle_topic(&topic.name).await,
+                Self::Queue(queue) => broker.catalog.settle_queue(&queue.name).await,
+                Self::Commands(commands) => {
+                    for command in commands {
+                        command.settle(broker, catalog).await?;
+                    }
+                    Ok(())
                 }
-                Ok(())
+                Self::Skipped(change) => change.settle(broker, catalog).await,
             }
-        }
+        })
     }
 
     /// Returns false if a concurrent write came first, and nothing was changed.
@@ -261,6 +288,11 @@ impl Change {
             Self::Topic(topic) => broker.catalog.commit_definition(&read.catalog, topic).await,
             Self::Queue(queue) => broker.catalog.commit_queue(&read.catalog, queue).await,
             Self::Commands(commands) => return commit_commands(broker, read, commands).await,
+            Self::Skipped(change) => {
+                // The request may be the retry of a creation that is not in effect everywhere yet.
+                change.settle(broker, &read.catalog).await?;
+                return Ok(true);
+            }
         };
         match committed {
             Ok(_) => Ok(true),

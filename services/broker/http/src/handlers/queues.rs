@@ -80,7 +80,8 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 
 /// Create or replace a queue
 ///
-/// Omitted fields take their defaults; use `PATCH` to change individual settings. The exceptions
+/// A request without a body only creates the queue, and leaves an existing one as it is. With a body,
+/// omitted fields take their defaults; use `PATCH` to change individual settings. The exceptions
 /// are `replicas` and `options`, which keep their values. The body may also be an edited response to
 /// `GET`.
 #[utoipa::path(put, path = "/v1/queues/{queue}", tag = "queues",
@@ -107,7 +108,8 @@ async fn put(
         let definition = request.clone().definition(&broker, &caller, catalog, &queue)?;
         Ok(Change::Queue(Box::new(definition)))
     };
-    resource::update(&broker, &options, &QueueResource(&queue), &edit).await
+    let write = if body.is_absent() { resource::create } else { resource::update };
+    write(&broker, &options, &QueueResource(&queue), &edit).await
 }
 
 /// Get a queue

@@ -59,7 +59,8 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 
 /// Create or replace a subscription
 ///
-/// Omitted fields take their defaults; use `PATCH` to change individual settings. An existing
+/// A request without a body only creates the subscription, and leaves an existing one as it is. With a
+/// body, omitted fields take their defaults; use `PATCH` to change individual settings. An existing
 /// subscription keeps its position and its webhook secret. With `push`, messages are delivered to a
 /// webhook; a generated secret appears only in this response. With `forward`, they are published
 /// to an exchange. The body may also be an edited
@@ -93,6 +94,9 @@ async fn put(
         let forward = forward.clone().validate(&caller, catalog, &topic, &name, has_push)?;
         Ok(forward.with(command.clone()))
     };
+    if body.is_absent() {
+        return resource::create(&broker, &options, &resource, &edit).await;
+    }
     if !options.is_plain() {
         return resource::update(&broker, &options, &resource, &edit).await;
     }

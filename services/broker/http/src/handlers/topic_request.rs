@@ -9,8 +9,7 @@ use broker_core::error::AdminError;
 use chassis::extract::MergePatch;
 use chassis::problem::Problem;
 use messaging::catalog::{
-    Catalog, CatalogCommand, CatalogRejection, KeyHash, MAX_PARTITIONS_BEFORE_V11, SettingChange,
-    Topic, TopicDefinition, TopicSettings,
+    Catalog, CatalogRejection, KeyHash, SettingChange, Topic, TopicDefinition, TopicSettings,
 };
 use messaging::config::Retention;
 use messaging::ids::Name;
@@ -31,9 +30,13 @@ pub(super) struct TopicRequest<'a> {
     inherits_retention: bool,
 }
 
-/// Returns the field `key_hash` of a response, which omits the default.
-pub(super) fn key_hash_field(hash: KeyHash) -> Option<api::broker::KeyHash> {
-    (hash == KeyHash::Murmur2).then_some(api::broker::KeyHash::Murmur2)
+/// Returns the field `key_hash` of a response. It is always present, so that a topic which is created from
+/// an export maps its keys as the original does.
+pub(super) fn key_hash_field(hash: KeyHash) -> api::broker::KeyHash {
+    match hash {
+        KeyHash::Murmur2 => api::broker::KeyHash::Murmur2,
+        _ => api::broker::KeyHash::Fnv,
+    }
 }
 
 /// Returns the field `settings` of a response. It omits what `retention` and `compact_by_key` imply, so
@@ -62,7 +65,7 @@ pub(super) fn current_spec(catalog: &Catalog, name: &Name) -> Option<TopicPutReq
     spec.replicas = Some(topic.replicas.into());
     spec.retention = settings::retention_spec(topic.retention);
     spec.compact_by_key = Some(topic.compacted);
-    spec.key_hash = key_hash_field(catalog.key_hash(name));
+    spec.key_hash = Some(key_hash_field(catalog.key_hash(name)));
     let field = settings_field(&catalog.topic_settings(name));
     spec.settings = Some(field).filter(|field| !field.is_empty());
     Some(spec)
@@ -105,35 +108,13 @@ impl<'a> TopicRequest<'a> {
         Ok(Self { broker, name, spec, inherits_retention: !has_field("retention") })
     }
 
-    /// Returns the command of a request that does not depend on the current state of the topic. Every
-    /// release supports it.
-    pub(super) fn unconditional_command(&self) -> Result<Option<CatalogCommand>, Problem> {
-        let partitions = self.spec.partitions;
-        if self.inherits_retention
-            || self.spec.key_hash.is_some()
-            || self.spec.settings.is_some()
-            || partitions > Some(MAX_PARTITIONS_BEFORE_V11)
-        {
-            return Ok(None);
-        }
-        let name = self.name.clone();
-        let retention = settings::retention(self.spec.retention)?;
-        let copies = self.broker.catalog.replica_request(settings::replicas(self.spec.replicas)?);
-        Ok(Some(match self.spec.compact_by_key {
-            None => CatalogCommand::PutTopic { name, partitions, retention, copies },
-            Some(compacted) => {
-                CatalogCommand::PutTopicAs { name, partitions, retention, copies, compacted }
-            }
-        }))
-    }
-
     /// Validates the request against the catalog, and returns the resulting definition of the topic.
     pub(super) fn definition(&self, catalog: &Catalog) -> Result<TopicDefinition, Problem> {
         let Self { broker, name, spec, .. } = self;
         let copies = broker.catalog.replica_request(settings::replicas(spec.replicas)?);
         let key_hash = match spec.key_hash {
-            Some(api::broker::KeyHash::Murmur2) => KeyHash::Murmur2,
-            _ => KeyHash::Fnv,
+            Some(api::broker::KeyHash::Fnv) => KeyHash::Fnv,
+            _ => KeyHash::Murmur2,
         };
         let mut definition = catalog.topic_definition(name).unwrap_or_else(|| {
             let mut new = TopicDefinition::new(Name::clone(name), copies);

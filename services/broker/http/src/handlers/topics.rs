@@ -49,8 +49,9 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 
 /// Create or replace a topic
 ///
-/// Omitted fields take their defaults; use `PATCH` to change individual settings. The exceptions
-/// are `partitions`, `replicas`, `compact_by_key` and `settings`, which keep their values. So does
+/// A request without a body only creates the topic, and leaves an existing one as it is. With a body,
+/// omitted fields take their defaults; use `PATCH` to change individual settings. The exceptions are
+/// `partitions`, `replicas`, `compact_by_key`, `key_hash` and `settings`, which keep their values. So does
 /// `retention` if `broker.default_retention` is set. The body may also be an edited response to `GET`.
 #[utoipa::path(put, path = "/v1/topics/{topic}", tag = "topics",
     params(
@@ -73,14 +74,9 @@ async fn put(
     let spec: TopicPutRequest = body.settings(&identity, READ_ONLY)?;
     let document: Value = body.settings(&identity, READ_ONLY)?;
     let request = TopicRequest::of_put(&broker, &topic, spec, &document);
-    let resource = TopicResource(&topic);
-    if options.is_plain()
-        && let Some(command) = request.unconditional_command()?
-    {
-        return resource::put(&broker, &options, &resource, command.into()).await;
-    }
     let edit = |catalog: &Catalog| request.definition(catalog).map(Change::Topic);
-    resource::update(&broker, &options, &resource, &edit).await
+    let write = if body.is_absent() { resource::create } else { resource::update };
+    write(&broker, &options, &TopicResource(&topic), &edit).await
 }
 
 /// Get a topic
@@ -170,6 +166,8 @@ impl Resource for TopicResource<'_> {
 fn represent(response: TopicResponse) -> Representation {
     let TopicView { partitions, replicas, retention, compact_by_key, key_hash, .. } =
         &response.topic;
+    // Brokers of 0.4.0 omit `fnv`, and all brokers must give a topic the same tag.
+    let key_hash = key_hash.filter(|hash| *hash != api::broker::KeyHash::Fnv);
     let tag =
         ETag::of(&(partitions, replicas, retention, compact_by_key, key_hash, &response.settings));
     Representation::new(response, tag)
@@ -228,7 +226,7 @@ fn without_stats(
         replicas: topic.replicas.into(),
         retention: settings::retention_spec(topic.retention),
         compact_by_key: topic.compacted,
-        key_hash: key_hash_field(key_hash),
+        key_hash: Some(key_hash_field(key_hash)),
         created_at: broker.node.timestamp(topic.created_ms),
         subscriptions: topic.subscriptions.keys().map(Name::to_string).collect(),
         messages: 0,

@@ -234,7 +234,8 @@ pub(super) fn try_command(
 /// Create or replace an exchange
 ///
 /// An exchange routes each published message to the queues, topics and exchanges whose bindings
-/// match. Omitted fields take their defaults, and existing bindings stay. The response is sent once
+/// match. A request without a body only creates the exchange, and leaves an existing one as it is. With a
+/// body, omitted fields take their defaults, and existing bindings stay. The response is sent once
 /// every live broker has the change. The body may also be an edited response to `GET`.
 #[utoipa::path(put, path = EXCHANGE, tag = "exchanges", params(ExchangeParam),
     request_body = ExchangeSettings,
@@ -254,6 +255,10 @@ async fn put(
 ) -> Result<Representation, Problem> {
     let settings: ExchangeSettings = body.settings(&[("name", name.as_str())], READ_ONLY)?;
     let mut command = settings.into_command(&caller, name.clone())?;
+    if body.is_absent() {
+        let edit = |_: &Catalog| Ok(Command::Routing(command.clone()).into());
+        return resource::create(&broker, &options, &ExchangeResource(&name), &edit).await;
+    }
     keep_virtual_host(&mut command, &broker.node.directory().routing)?;
     resource::put(&broker, &options, &ExchangeResource(&name), Command::Routing(command)).await
 }
