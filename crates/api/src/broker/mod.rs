@@ -52,7 +52,7 @@ pub use queues::{
 pub use redrives::{BeginRedrive, MAX_REDRIVE_RATE, RedriveList, RedriveState, RedriveView};
 pub use request_reply::{
     CORRELATION_ID, DEFAULT_REPLY_SECONDS, REPLY_QUEUE, REPLY_SECONDS, REPLY_TO, Replied,
-    ReplyRequest, Requested,
+    ReplyRequest, ReplyResponse, Requested,
 };
 pub use settle::{
     AckOutcome, AckRequest, AckResult, ExtendRequest, NackRequest, PullRequest, Settled,

@@ -24,9 +24,20 @@ pub const REPLY_SECONDS: u64 = 3_600;
 pub struct Requested {
     /// Correlation id with which the reply can be fetched.
     pub correlation_id: String,
-    /// The reply. Absent if none has arrived yet; the request then remains queued.
+    /// The reply. Absent if none has arrived yet; `Location` then has the outcome of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<PeekedMessage>,
+}
+
+/// The outcome of an earlier request. The request is pending while it has neither a reply nor an error.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ReplyResponse {
+    /// The reply, once it has arrived.
+    pub messages: Vec<PeekedMessage>,
+    /// Present if the request has left its queue without a reply, for example because it has expired. A
+    /// worker may still have processed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// A consumer's reply to a request. Set exactly one of `data` and `data_base64`.

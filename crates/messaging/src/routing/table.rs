@@ -1,5 +1,6 @@
 //! The routing table: exchanges, bindings and forwarding subscriptions, with their indexes.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -11,7 +12,7 @@ use super::exchange::Matching;
 use super::index::BindingIndex;
 use super::jms_sessions::RETAINED_SESSIONS;
 use super::{BUILT_IN_EXCHANGES, Binding, Deletion, Destination, Exchange, ExchangeSpec};
-use super::{Forward, RoutingError};
+use super::{Forward, RoutingError, virtual_host};
 use crate::changed::Changed;
 use crate::ids::{Millis, Name, SubscriptionId};
 
@@ -82,6 +83,22 @@ impl RoutingTable {
         names.sort_unstable();
         names.dedup();
         names
+    }
+
+    /// Returns true if the virtual host with this `namespace` has a declared exchange, or a built-in one
+    /// with a binding.
+    #[must_use]
+    pub fn is_used_by_host(&self, namespace: &str) -> bool {
+        let has_declared = self
+            .exchanges
+            .range::<_, str>((Bound::Included(namespace), Bound::Unbounded))
+            .take_while(|(name, _)| name.as_str().starts_with(namespace))
+            .any(|(name, exchange)| {
+                virtual_host::check(&exchange.spec.arguments, name, namespace).is_ok()
+            });
+        let is_bound =
+            |name: &str| self.by_source.contains_key([namespace, name].concat().as_str());
+        has_declared || BUILT_IN_EXCHANGES.iter().any(|(name, _)| is_bound(name))
     }
 
     /// Returns all bindings, ordered by source.

@@ -80,7 +80,7 @@ impl Server {
         self.metrics.lost.inc();
         // `/readyz` needs no token, so the cause has no names.
         let cause = match outcome {
-            Outcome::Rejected(error) => error.code().as_str(),
+            Outcome::Overflowed(error) | Outcome::Rejected(error) => error.code().as_str(),
             Outcome::NoExchange(_) => "the exchange does not exist",
             Outcome::Internal(_) => "the exchange is internal",
             Outcome::Unknown => "the leader of a destination has not responded",

@@ -4,7 +4,8 @@
 //! request ─▶ queue ─▶ consumer ─▶ reply ─▶ reply queue ─▶ caller that waits for the correlation id
 //! ```
 //!
-//! All replies share one queue. The correlation id identifies the caller: see [`correlation`].
+//! All replies share one queue. The correlation id identifies the caller: see [`correlation`]. The
+//! request's queue indexes it too, so a caller can learn that its request has ended without a reply.
 //!
 //! **Invariant:** a reply is durable before its request is acknowledged, so a request whose reply
 //! is lost is redelivered. Duplicate replies are stored once.
@@ -41,6 +42,7 @@ use crate::encoding::amqp;
 use crate::encoding::message::{NewJob, NewMessage};
 use crate::encoding::name;
 use crate::error::{AdminError, LogError, MessageError};
+use crate::exchanges::Outcome;
 use crate::idempotency::{PublishKey, compares_whole_requests, message_digest};
 use crate::node::Node;
 use crate::queues::Queues;
@@ -131,6 +133,16 @@ pub enum ReplyRetention {
     Keep,
 }
 
+/// The state of an accepted request.
+#[derive(Debug)]
+pub enum RequestState {
+    /// The request is in its queue, or that queue is unavailable.
+    Pending,
+    Replied(Box<StoredMessage>),
+    /// The queue does not have the request, and no reply is stored.
+    Unanswered,
+}
+
 impl RequestReply {
     pub(crate) fn new(
         router: &Arc<Router>,
@@ -170,6 +182,7 @@ impl RequestReply {
         // The TTL follows the time for which the caller waits, which a retry may change.
         let idempotency_key = idempotency_key
             .map(|key| PublishKey::of_jobs(key, &[NewJob { ttl_ms: None, ..job.clone() }]));
+        job.correlation_id = Some(id.clone());
         self.queues.send(queue, Batch { jobs: vec![job], idempotency_key }).await?;
         let reply = self.poll_reply(&replies, &id, wait_limit, retention).await?;
         if reply.as_ref().is_some_and(|reply| is_for_other_body(reply, &body)) {
@@ -206,17 +219,39 @@ impl RequestReply {
         Ok(None)
     }
 
-    /// Returns the retained reply to an earlier [`Self::request`].
+    /// Waits for the reply to an earlier [`Self::request`], and retains it.
     #[boxed]
     pub async fn fetch_reply(
         &self,
         queue: &Name,
         correlation_id: &str,
         wait_limit: WaitLimit,
-    ) -> Result<Option<StoredMessage>, Problem> {
-        self.node.directory().queue(queue)?;
+    ) -> Result<RequestState, Problem> {
+        let queue = self.node.directory().queue(queue)?;
         let replies = self.reply_queue().await?;
-        Ok(self.await_reply(&replies, correlation_id, wait_limit, ReplyRetention::Keep).await?)
+        let read = |limit| self.await_reply(&replies, correlation_id, limit, ReplyRetention::Keep);
+        let mut reply = read(wait_limit).await?;
+        if reply.is_none() {
+            if self.may_be_queued(&queue, correlation_id).await {
+                return Ok(RequestState::Pending);
+            }
+            // A worker may have replied and acknowledged the request since the first read.
+            reply = read(WaitLimit::default()).await?;
+        }
+        Ok(reply.map_or(RequestState::Unanswered, |reply| RequestState::Replied(Box::new(reply))))
+    }
+
+    /// Returns false if `queue` has no request with this correlation id.
+    async fn may_be_queued(&self, queue: &Arc<QueueHandle>, correlation_id: &str) -> bool {
+        let correlation_id = correlation_id.to_owned();
+        match self.router.run(queue, AwaitReply { correlation_id, retain: true, wait_ms: 0 }).await
+        {
+            Ok(request) => request.is_some(),
+            Err(error) => {
+                tracing::debug!(%error, "cannot look up a request in its queue");
+                true
+            }
+        }
     }
 
     /// Waits for the message with this correlation id. Returns `None` if the wait limit passes.
@@ -343,10 +378,10 @@ impl RequestReply {
         &self,
         message: NewMessage,
         caller: &Caller,
-    ) -> Result<BoxFuture<'static, ReplyOutcome>, Problem> {
+    ) -> Result<BoxFuture<'static, Outcome>, Problem> {
         let correlation_id = attribute(&message.attributes, CORRELATION_ID).map(str::to_owned);
         let Some(source) = correlation_id.as_deref().and_then(request_queue) else {
-            return Ok(Box::pin(std::future::ready(ReplyOutcome::NoRecipient)));
+            return Ok(Box::pin(std::future::ready(Outcome::Unroutable)));
         };
         caller.may(Role::Consume, &source)?;
         let ttl_ms = Some(REPLY_SECONDS * 1_000);
@@ -355,12 +390,8 @@ impl RequestReply {
         Ok(Box::pin(async move {
             let name: Name = REPLY_QUEUE.parse().expect("REPLY_QUEUE is a valid name");
             match queues.send(&name, Batch { jobs: vec![job], ..Batch::default() }).await {
-                Ok(_) => ReplyOutcome::Delivered,
-                Err(MessageError::NotFound(_)) => ReplyOutcome::NoRecipient,
-                Err(error) => {
-                    tracing::debug!(%error, "cannot store a reply");
-                    ReplyOutcome::Unknown
-                }
+                Ok(_) => Outcome::Stored,
+                Err(error) => Outcome::of_error(error),
             }
         }))
     }

@@ -93,7 +93,7 @@ async fn late_reply_is_available_at_location() {
     assert_eq!(first.status(), 202);
     let location = first.headers()["location"].to_str().unwrap().to_owned();
     assert_eq!(read(first).await, json!({ "correlation_id": "a key/1" }));
-    assert_eq!(broker.get(&location).await["messages"], json!([]));
+    assert_eq!(broker.get(&location).await, json!({ "messages": [] }));
     let waiting = format!("{location}&wait_seconds=20");
     let (found, _) = tokio::join!(broker.get(&waiting), reply_to_next(&broker, json!("late")));
     assert_eq!(found["messages"][0]["data"], "late");
@@ -102,6 +102,33 @@ async fn late_reply_is_available_at_location() {
     let again = read(broker.post_raw(&path, &headers, "x").await).await;
     assert_eq!(again["reply"]["data"], "late");
     assert_eq!(broker.get("/v1/queues/q").await["stats"]["sent"], 1);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn location_reports_request_that_has_ended_without_reply() {
+    let broker = Broker::start().await;
+    broker.put("/v1/queues/q", json!({ "max_deliveries": 1 })).await;
+    let accept = async |wait_seconds: &str| {
+        let path = format!("{REQUESTS}?wait_seconds={wait_seconds}");
+        let accepted = broker.post_raw(&path, &[], "x").await;
+        assert_eq!(accepted.status(), 202);
+        accepted.headers()["location"].to_str().unwrap().to_owned()
+    };
+    let has_error = |outcome: &Value| outcome["error"].is_string();
+    let expired = accept("0.05").await;
+    broker.until(&expired, has_error).await;
+
+    for settlement in ["ack", "nack"] {
+        let location = accept("0").await;
+        let received = broker.receive("/v1/queues/q/receive", 1, 20.0).await;
+        assert_eq!(broker.get(&location).await, json!({ "messages": [] }));
+        broker.settle(&format!("/v1/queues/q/{settlement}"), &received, json!({})).await;
+        broker.until(&location, has_error).await;
+    }
+    let purged = accept("0").await;
+    broker.post("/v1/queues/q/purge", json!({})).await;
+    assert!(has_error(&broker.get(&purged).await));
     broker.stop().await;
 }
 

@@ -2,6 +2,8 @@
 //!
 //! **Invariant:** a message is confirmed only after every queue that it matches has stored it, and a
 //! return precedes its confirm.
+//!
+//! **Invariant:** no message is confirmed in a virtual host that has no queue and no exchange.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -18,7 +20,6 @@ use api::problem::Code;
 use broker_core::direct_replies::{PSEUDO_QUEUE, ReplyOutcome, is_address};
 use broker_core::encoding::amqp::{new_job, take_extra_routing_keys};
 use broker_core::encoding::message::NewJob;
-use broker_core::error::MessageError;
 use broker_core::exchanges::{Confirmation, Outcome, Publisher, Route, Via};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -79,7 +80,7 @@ impl Future for RoutedPublish {
 }
 
 struct DirectReply {
-    sending: BoxFuture<'static, ReplyOutcome>,
+    sending: BoxFuture<'static, Outcome>,
     ticket: Ticket,
 }
 
@@ -88,9 +89,9 @@ struct DirectReply {
 enum Prepared {
     Routed(Route, NewJob),
     /// A reply that is delivered at most once.
-    DirectReply(BoxFuture<'static, ReplyOutcome>),
+    DirectReply(BoxFuture<'static, Outcome>),
     /// A reply to a REST client.
-    StoredReply(BoxFuture<'static, ReplyOutcome>),
+    StoredReply(BoxFuture<'static, Outcome>),
 }
 
 impl Publishes {
@@ -225,7 +226,8 @@ impl Publishes {
         if method.exchange.is_empty() && is_address(&method.routing_key) {
             self.client.may_use_direct_replies()?;
             let replies = &self.client.broker().direct_replies;
-            return Ok(Prepared::DirectReply(replies.send(&method.routing_key, job.message)));
+            let sending = replies.send(&method.routing_key, job.message);
+            return Ok(Prepared::DirectReply(sending.map(direct_reply_outcome).boxed()));
         }
         if method.exchange.is_empty() && method.routing_key == REPLY_QUEUE {
             let requests = &self.client.broker().request_reply;
@@ -279,17 +281,12 @@ impl Publishes {
     ) -> Result<(), Exception> {
         let mut result = Ok(());
         while let Poll::Ready(Some(Some((ticket, outcome)))) = self.routed.poll_next_unpin(cx) {
-            result = result.and(self.finish(ticket, &outcome, out));
+            result = result.and(self.finish_routed(ticket, &outcome, out));
         }
         while let Some(oldest) = self.replies.front_mut()
             && let Poll::Ready(outcome) = oldest.sending.poll_unpin(cx)
             && let Some(DirectReply { ticket, .. }) = self.replies.pop_front()
         {
-            let outcome = match outcome {
-                ReplyOutcome::Delivered | ReplyOutcome::Queued => Outcome::Stored,
-                ReplyOutcome::NoRecipient => Outcome::Unroutable,
-                ReplyOutcome::MailboxFull | ReplyOutcome::Unknown => Outcome::Unknown,
-            };
             result = result.and(self.finish(ticket, &outcome, out));
         }
         if let Some(confirms) = &mut self.confirms {
@@ -298,6 +295,26 @@ impl Publishes {
             }
         }
         result
+    }
+
+    /// Like [`Self::finish`], but fails for a message in a virtual host that is probably misspelled.
+    fn finish_routed(
+        &mut self,
+        mut ticket: Ticket,
+        outcome: &Outcome,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Exception> {
+        // A message is unroutable only after a read barrier, so the directory is current.
+        if matches!(outcome, Outcome::Unroutable)
+            && let Err(exception) = self.client.check_host_in_use()
+        {
+            self.pending_bytes -= ticket.bytes;
+            self.client.server.metrics.published.rejected.inc();
+            trace::fail(&mut ticket.span, &exception);
+            let method = if ticket.is_essential { TxCommit::ID } else { BasicPublish::ID };
+            return Err(exception.in_method(method));
+        }
+        self.finish(ticket, outcome, out)
     }
 
     fn finish(
@@ -336,7 +353,7 @@ impl Publishes {
                     }
                     return Err(exception.in_method(BasicPublish::ID));
                 }
-                if let Outcome::Rejected(error) = rejection {
+                if let Outcome::Overflowed(error) | Outcome::Rejected(error) = rejection {
                     ticket.span.fail_with_problem(error.code().as_str(), error);
                 }
                 Verdict::Nack
@@ -360,7 +377,11 @@ impl Publishes {
             Outcome::NoExchange(name) => Some(virtual_host.not_found("exchange", name)),
             Outcome::Internal(name) => Some(internal_exchange(&self.client, name)),
             // A publisher without confirms would otherwise keep losing its messages without notice.
-            Outcome::Rejected(error) if self.confirms.is_none() && is_lasting(error) => {
+            // A lasting rejection is one such as a storage limit or the capacity of a queue.
+            Outcome::Rejected(error)
+                if self.confirms.is_none()
+                    && reply_code(error.code()) == ReplyCode::PreconditionFailed =>
+            {
                 Some(precondition_failed(error))
             }
             _ => None,
@@ -370,7 +391,9 @@ impl Publishes {
     /// Returns the error for a commit of which one message is not known to be stored.
     fn commit_error(&self, outcome: &Outcome) -> Exception {
         let (code, cause) = match outcome {
-            Outcome::Rejected(error) => (reply_code(error.code()), error.to_string()),
+            Outcome::Overflowed(error) | Outcome::Rejected(error) => {
+                (reply_code(error.code()), error.to_string())
+            }
             outcome => match self.channel_error(outcome) {
                 Some(exception) => (exception.code, exception.detail),
                 None => {
@@ -399,11 +422,12 @@ pub(super) fn internal_exchange(client: &Client, name: &Name) -> Exception {
     access_refused(format!("cannot publish to internal {exchange}"))
 }
 
-/// Returns true for a rejection such as a storage limit. A queue's own length limit is not one, because
-/// its user has chosen to drop messages.
-fn is_lasting(error: &MessageError) -> bool {
-    !matches!(error, MessageError::QueueFull { .. } | MessageError::ExceedsCapacity { .. })
-        && reply_code(error.code()) == ReplyCode::PreconditionFailed
+fn direct_reply_outcome(outcome: ReplyOutcome) -> Outcome {
+    match outcome {
+        ReplyOutcome::Delivered | ReplyOutcome::Queued => Outcome::Stored,
+        ReplyOutcome::NoRecipient => Outcome::Unroutable,
+        ReplyOutcome::MailboxFull | ReplyOutcome::Unknown => Outcome::Unknown,
+    }
 }
 
 fn encode_confirm(confirm: Confirm, channel: u16, out: &mut Vec<u8>) {

@@ -2,7 +2,9 @@
 //!
 //! As in RabbitMQ, these methods ignore line breaks in names, whereas all others do not.
 
-use amqp::Exception;
+use std::ops::Bound;
+
+use amqp::{Exception, ReplyCode};
 use broker_core::directory::QueueHandle;
 use broker_core::error::MessageError;
 use broker_core::exchanges::ExchangeError;
@@ -48,6 +50,29 @@ impl Client {
     /// Returns true in the virtual host `/`, which may inspect the resources of all others.
     pub(super) fn sees_all_hosts(&self) -> bool {
         self.virtual_host.namespace().is_empty()
+    }
+
+    /// Fails if the virtual host has neither a queue nor an exchange. A virtual host is only a prefix, so
+    /// nothing else shows that its name is misspelled.
+    pub(crate) fn check_host_in_use(&self) -> Result<(), Exception> {
+        if self.sees_all_hosts() {
+            return Ok(());
+        }
+        let namespace = self.virtual_host.namespace();
+        let directory = self.broker().node.directory();
+        let has_queue = directory
+            .queues
+            .range::<_, str>((Bound::Included(namespace), Bound::Unbounded))
+            .take_while(|(name, _)| name.as_str().starts_with(namespace))
+            .any(|(name, queue)| queue.options.check_virtual_host(name, namespace).is_ok());
+        if has_queue || directory.routing.is_used_by_host(namespace) {
+            return Ok(());
+        }
+        let detail = format!(
+            "vhost '{}' has no queue and no exchange; correct its name, or declare one of them first",
+            self.virtual_host.name()
+        );
+        Err(Exception::new(ReplyCode::NotFound, detail))
     }
 
     /// Fails if another virtual host has created the queue.

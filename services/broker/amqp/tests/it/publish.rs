@@ -3,6 +3,7 @@
 use amqp::method::*;
 use amqp::{FieldArray, FieldTable, Properties, Value};
 use reqwest::Method as HttpMethod;
+use serde_json::json;
 
 use crate::brokers::Broker;
 use crate::client::*;
@@ -160,4 +161,60 @@ async fn direct_reply_reaches_requesting_channel() {
     assert_eq!(client.delivery().await.body, "pong 2");
     client.close().await;
     assert_eq!(server.error(passive(&address)).await, 404);
+}
+
+#[tokio::test]
+async fn queue_at_capacity_closes_channel_without_confirms() {
+    let broker = Broker::start().await;
+    let create = broker.request(HttpMethod::PUT, "/v1/queues/full");
+    let create = create.json(&json!({ "capacity": { "messages": 1 } }));
+    create.send().await.unwrap().error_for_status().unwrap();
+    let mut client = broker.connect().await;
+    let arguments = FieldTable::new().with("x-max-length", 0).with("x-overflow", "reject-publish");
+    client.declare(QueueDeclare { arguments, ..durable("bounded") }).await;
+    for queue in ["bounded", "full"] {
+        client.call(binding("amq.fanout", "", queue)).await;
+    }
+    client.send_to("full", "stored").await;
+    // The length limit of the other queue must not hide the rejection.
+    for publish in [route("", "full"), route("amq.fanout", "")] {
+        client.publish(publish, &Properties::default(), b"excess").await;
+        let closed = client.closed().await;
+        assert!(closed.code == 406 && closed.text.contains("full"), "{closed:?}");
+    }
+    client.call(ConfirmSelect::default()).await;
+    client.send_to("full", "excess").await;
+    assert_eq!(client.confirms([1]).await, [false]);
+    assert_eq!(client.ready("full").await, 1);
+}
+
+#[tokio::test]
+async fn virtual_host_without_resources_confirms_nothing() {
+    let broker = Broker::start().await;
+    let connect = async |virtual_host| {
+        let handshake = Handshake { virtual_host, ..Handshake::default() };
+        Client::connect(broker.address, handshake).await.unwrap()
+    };
+    // The names of these resources have the prefix of `shop`, but other hosts own them.
+    let mut neighbor = connect("shop.eu").await;
+    neighbor.declare(durable("orders")).await;
+    neighbor.call(exchange("events", "topic")).await;
+    let mut client = connect("shop").await;
+    for publish in [route("", "orders"), route("amq.topic", "orders")] {
+        client.call(ConfirmSelect::default()).await;
+        client.publish(publish, &Properties::default(), b"order").await;
+        let Method::ChannelClose(close) = client.method().await else { panic!("a confirm") };
+        assert!(close.reply_code == 404 && close.reply_text.contains("'shop'"), "{close:?}");
+        client = connect("shop").await;
+    }
+    client.send_to("orders", "unconfirmed").await;
+    assert_eq!(client.closed().await.code, 404);
+    client.call(TxSelect {}).await;
+    client.send_to("orders", "transacted").await;
+    assert_eq!(client.error(TxCommit {}).await, 404);
+
+    client.call(exchange("audit", "fanout")).await;
+    client.call(ConfirmSelect::default()).await;
+    client.send_to("orders", "unroutable").await;
+    assert_eq!(client.confirms([1]).await, [true]);
 }

@@ -39,8 +39,13 @@ impl Exchanges {
                     MessageError::QueueFull { .. }
                     | MessageError::Log(LogError::TooLarge { .. }, _),
                 ) if len > 1 => max_len = len / 2,
-                Err(full @ MessageError::QueueFull { .. }) if !dead_letters_overflow(&queue) => {
-                    reject_while_full(&mut batch, full);
+                Err(MessageError::QueueFull { rejection, .. }) => {
+                    let outcome = outcome_when_full(&queue, rejection);
+                    if dead_letters_overflow(&queue) {
+                        finish(&mut batch, len, &outcome);
+                    } else {
+                        reject_while_full(&mut batch, rejection, &outcome);
+                    }
                 }
                 // The queue was deleted, and may have been created again through another broker.
                 Err(deleted @ MessageError::NotFound(NotFound::Queue(_))) => {
@@ -105,13 +110,25 @@ fn dead_letters_overflow(queue: &QueueHandle) -> bool {
     limit.is_some_and(|limit| limit.overflow == LengthOverflow::RejectPublishDlx)
 }
 
+/// Tells a length limit, at which the user has chosen to drop new messages, from the queue's capacity.
+fn outcome_when_full(queue: &QueueHandle, rejection: SendRejection) -> Outcome {
+    // A queue that drops its head rejects a message only while its dead letters are blocked.
+    let limit =
+        queue.options.length_limit.filter(|limit| limit.overflow != LengthOverflow::DropHead);
+    let is_at_length_limit = limit.is_some_and(|limit| match rejection {
+        SendRejection::TooMany { max, .. } => limit.messages == Some(max),
+        SendRejection::TooBig { max, .. } => limit.bytes == Some(max),
+        SendRejection::Priority { .. } | SendRejection::Unconfigured => false,
+    });
+    let error = Arc::new(MessageError::QueueFull { queue: queue.name.clone(), rejection });
+    if is_at_length_limit { Outcome::Overflowed(error) } else { Outcome::Rejected(error) }
+}
+
 /// Rejects the first copy, for which the queue has no capacity, and the others that need as much.
-fn reject_while_full(batch: &mut Vec<PendingCopy>, full: MessageError) {
-    let min_bytes = match full {
-        MessageError::QueueFull { rejection: SendRejection::TooBig { .. }, .. } => {
-            batch[0].ticket.bytes
-        }
+fn reject_while_full(batch: &mut Vec<PendingCopy>, rejection: SendRejection, outcome: &Outcome) {
+    let min_bytes = match rejection {
+        SendRejection::TooBig { .. } => batch[0].ticket.bytes,
         _ => 0,
     };
-    finish_where(batch, &Outcome::Rejected(Arc::new(full)), |copy| copy.ticket.bytes >= min_bytes);
+    finish_where(batch, outcome, |copy| copy.ticket.bytes >= min_bytes);
 }

@@ -29,6 +29,9 @@ pub enum Outcome {
     NoExchange(Name),
     /// The exchange accepts no messages from publishers.
     Internal(Name),
+    /// A queue has dropped its copy at a length limit whose overflow rejects publishes. No other
+    /// destination has failed.
+    Overflowed(Arc<MessageError>),
     /// A destination has certainly not stored its copy. Others may have stored theirs.
     Rejected(Arc<MessageError>),
     /// A destination may or may not have stored its copy.
@@ -36,7 +39,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    pub(super) fn of_error(error: MessageError) -> Self {
+    pub(crate) fn of_error(error: MessageError) -> Self {
         match error {
             MessageError::Log(LogError::Indeterminate, _) => Self::Unknown,
             // The destination was deleted after the message was routed.
@@ -52,8 +55,9 @@ impl Outcome {
         match self {
             Self::Unroutable => 0,
             Self::Stored => 1,
-            Self::NoExchange(_) | Self::Internal(_) | Self::Rejected(_) => 2,
-            Self::Unknown => 3,
+            Self::Overflowed(_) => 2,
+            Self::NoExchange(_) | Self::Internal(_) | Self::Rejected(_) => 3,
+            Self::Unknown => 4,
         }
     }
 
@@ -68,7 +72,7 @@ impl Outcome {
             }
             Self::NoExchange(_) => span.fail(Code::NotFound, "the exchange does not exist"),
             Self::Internal(_) => span.fail(Code::Forbidden, "the exchange is internal"),
-            Self::Rejected(error) => span.fail(error.code(), error),
+            Self::Overflowed(error) | Self::Rejected(error) => span.fail(error.code(), error),
             Self::Unknown => span.fail(Code::Indeterminate, "the outcome is unknown"),
         }
     }

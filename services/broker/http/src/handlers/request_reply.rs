@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::broker::{
-    AckOutcome, DEFAULT_REPLY_SECONDS, Peeked, REPLIES, REPLY_SECONDS, REQUESTS, Replied,
-    ReplyRequest, Requested,
+    AckOutcome, DEFAULT_REPLY_SECONDS, REPLIES, REPLY_SECONDS, REQUESTS, Replied, ReplyRequest,
+    ReplyResponse, Requested,
 };
 use axum::Router;
 use axum::extract::State;
@@ -13,7 +13,7 @@ use broker_core::Broker;
 use broker_core::delivery::long_poll::WaitLimit;
 use broker_core::encoding::name;
 use broker_core::handlers::params::{BinaryPayload, ExtendedName, JsonPayload, RetryHeader};
-use broker_core::request_reply::{ReplyRetention, correlation};
+use broker_core::request_reply::{ReplyRetention, RequestState, correlation};
 use chassis::Caller;
 use chassis::deadline::Deadline;
 use chassis::extract::{HeadersAndBody, Json, Path, Query};
@@ -61,8 +61,8 @@ struct RequestQuery {
         (inline(BinaryPayload) = "application/octet-stream"))),
     responses(
         (status = 200, body = Requested, description = "The reply."),
-        (status = 202, body = Requested, description = "No reply has arrived yet. Fetch it from \
-            `Location`, where it is kept for 1 hour."),
+        (status = 202, body = Requested, description = "No reply has arrived yet. `Location` has \
+            the reply for 1 hour, or an `error` once the request has ended without one."),
         (status = 404, description = "`queue-not-found`")))]
 async fn request(
     State(broker): State<Arc<Broker>>,
@@ -110,15 +110,16 @@ struct ReplyQuery {
 
 /// Fetch the reply to a request
 ///
-/// Returns the reply to an earlier request of the same caller. Replies are kept for 1 hour.
+/// Returns the reply to an earlier request of the same caller. Replies are kept for 1 hour. If the
+/// request has left its queue and no reply is stored, the response has an `error`.
 #[utoipa::path(get, path = "/v1/queues/{queue}/requests", tag = "queues",
     params(QueueParam,
         ("correlation_id" = String, Query, description = "Correlation id of the request."),
         ("wait_seconds" = Option<f64>, Query,
             description = "Maximum time to wait for the reply, in seconds, 0 to 60. Default: 0.")),
     responses(
-        (status = 200, body = Peeked,
-            description = "The reply, or no messages if it has not arrived."),
+        (status = 200, body = ReplyResponse,
+            description = "The reply, an `error`, or neither while the request is pending."),
         (status = 404, description = "`queue-not-found`")))]
 async fn find(
     State(broker): State<Arc<Broker>>,
@@ -126,15 +127,23 @@ async fn find(
     caller: Caller,
     Query(query): Query<ReplyQuery>,
     deadline: Option<Deadline>,
-) -> Result<Json<Peeked>, Problem> {
+) -> Result<Json<ReplyResponse>, Problem> {
     let wait_limit = WaitLimit { wait: settings::wait(query.wait_seconds)?, deadline };
     let id = correlation(&queue, &caller, &query.correlation_id);
-    let found = broker.request_reply.fetch_reply(&queue, &id, wait_limit).await?;
-    let mut messages = Vec::new();
-    if let Some(reply) = found {
-        messages.push(outgoing::peeked(reply, broker.node.skew()));
+    let mut response = ReplyResponse::default();
+    match broker.request_reply.fetch_reply(&queue, &id, wait_limit).await? {
+        RequestState::Pending => {}
+        RequestState::Replied(reply) => {
+            response.messages.push(outgoing::peeked(*reply, broker.node.skew()));
+        }
+        RequestState::Unanswered => {
+            response.error = Some(format!(
+                "the request has no reply and is not in queue `{queue}`: it has expired, failed or \
+                 been removed; to retry it, use a new correlation id and Idempotency-Key"
+            ));
+        }
     }
-    Ok(Json(Peeked { messages }))
+    Ok(Json(response))
 }
 
 /// Reply to a request

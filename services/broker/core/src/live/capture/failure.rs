@@ -32,7 +32,7 @@ impl Failure {
     pub(super) fn of(outcome: &Outcome) -> Option<Self> {
         match outcome {
             Outcome::Stored => None,
-            Outcome::Rejected(error) => Some(Self::of_error(error)),
+            Outcome::Overflowed(error) | Outcome::Rejected(error) => Some(Self::of_error(error)),
             Outcome::Unknown => {
                 let reason = "its leader has not responded; to retry without a duplicate, give each \
                     message a Nats-Msg-Id header";
