@@ -131,6 +131,21 @@ pub struct Message {
     /// Time at which the broker accepted the message (RFC 3339, UTC). It never decreases within a
     /// partition.
     pub published_at: String,
+    /// Only in an event stream: the deleted offsets that the stream has skipped before this message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<Gap>,
+}
+
+/// Offsets that a reader has requested, but that retention, a purge or the re-creation of the topic has
+/// deleted. Compaction and transactions also leave unused offsets, which are not reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Gap {
+    /// Partition number.
+    pub partition: u32,
+    /// The first deleted offset.
+    pub first: u64,
+    /// The last deleted offset.
+    pub last: u64,
 }
 
 /// One page of a topic.
@@ -141,6 +156,9 @@ pub struct Messages {
     /// Cursor to pass as `from` for the next page: `partition:offset,…`. Partitions are read in the
     /// listed order.
     pub next: String,
+    /// The deleted offsets that this page has skipped. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
 }
 
 /// A message delivered to a consumer by a pull or a receive.

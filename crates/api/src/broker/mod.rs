@@ -42,7 +42,7 @@ pub use copies::{
 };
 pub use dry_run::{WouldDeliver, WouldPublish, WouldSend};
 pub use messages::{
-    Appended, DeadLetter, Deliveries, Delivery, Message, Messages, PublishLine, SendLine, Sent,
+    Appended, DeadLetter, Deliveries, Delivery, Gap, Message, Messages, PublishLine, SendLine, Sent,
 };
 pub use pinned::{QueueResponse, TopicResponse};
 pub use queues::{

@@ -1,7 +1,7 @@
 //! `quartet topic`: manages topics, and publishes and reads messages.
 
 use anyhow::Context;
-use api::broker::{Appended, Message, Messages, TopicList, TopicView};
+use api::broker::{Appended, Gap, Message, Messages, TopicList, TopicView};
 use clap::Subcommand;
 use client::broker::Read;
 use client::http::Events;
@@ -119,7 +119,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     compact_by_key: Option<bool>,
-    /// Hash function that selects the partition of a key; murmur2 is that of Kafka's Java client.
+    /// Hash function that selects the partition of a key; the default, murmur2, is that of Kafka's Java client.
     /// Cannot be changed after the topic is created.
     #[arg(long, value_name = "HASH", value_parser = ["fnv", "murmur2"])]
     key_hash: Option<String>,
@@ -289,8 +289,16 @@ async fn read(session: &Session, request: Request<Messages>) -> anyhow::Result<(
             deliveries::data(message.data.as_deref(), message.data_base64.as_deref())
         })
         .print();
+    read.gaps.iter().for_each(note_gap);
     crate::output::note!("continue with --from {}", read.next);
     Ok(())
+}
+
+fn note_gap(gap: &Gap) {
+    let Gap { partition, first, last } = gap;
+    crate::output::note!(
+        "warning: the offsets {first}-{last} of partition {partition} were deleted before this read"
+    );
 }
 
 /// Prints one line per message as it arrives.
@@ -308,6 +316,9 @@ async fn follow(session: &Session, request: Request<Events>, max: u64) -> anyhow
         }
         let TopicField { topic } = serde_json::from_str(&event.data)?;
         let message: Message = serde_json::from_str(&event.data)?;
+        if let Some(gap) = &message.gap {
+            note_gap(gap);
+        }
         let data = deliveries::data(message.data.as_deref(), message.data_base64.as_deref());
         output::event(&format!("{topic}  {}  {}  {data}", message.partition, message.offset));
     }

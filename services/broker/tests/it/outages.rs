@@ -85,6 +85,48 @@ fn topic_is_served_by_remaining_partitions_while_one_is_down() {
 }
 
 #[test]
+fn stream_that_starts_during_outage_resumes_without_earlier_messages() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        cluster.put(0, TOPIC, json!({ "partitions": 3, "replicas": 1 })).await;
+        let keyed = |cluster: &Cluster, node, body: &'static str| {
+            let publish = cluster.request(node, Method::POST, MESSAGES).header("x-key", "k");
+            send_idempotent(publish.header("idempotency-key", body).body(body))
+        };
+        let stored = read(keyed(&cluster, 0, "old").await).await;
+        let down = usize::try_from(stored[0]["partition"].as_u64().unwrap()).unwrap();
+        let host = cluster.get(0, TOPIC).await["placement"][down]["replicas"][0].take();
+        let host = cluster.nodes.iter().position(|node| host == node.name.as_str()).unwrap();
+        let via = (host + 1) % 3;
+        cluster.nodes[host].kill().await;
+
+        let mut ids = Vec::new();
+        for path in [MESSAGES, "/v1/subjects?match=t"] {
+            ids.push((path, SseStream::open(cluster.request(via, Method::GET, path)).await));
+        }
+        read(cluster.send(via, MESSAGES, "elsewhere").await).await;
+        let mut resumed = Vec::new();
+        let mut late = Vec::new();
+        for (path, mut stream) in ids {
+            assert_eq!(stream.next().await.unwrap()["data"], "elsewhere");
+            let id = stream.last_id.unwrap();
+            let resume = cluster.request(via, Method::GET, path).header("last-event-id", id);
+            resumed.push(SseStream::open(resume.try_clone().unwrap()).await);
+            late.push(resume);
+        }
+        cluster.nodes[host].start().await;
+        read(keyed(&cluster, via, "new").await).await;
+        for resume in late {
+            resumed.push(SseStream::open(resume).await);
+        }
+        for mut stream in resumed {
+            assert_eq!(stream.next().await.unwrap()["data"], "new");
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn catalog_survives_loss_of_zone_that_bootstrapped_it() {
     simulator::test(async |world| {
         let mut cluster = Cluster::start_with(&world, |config| {

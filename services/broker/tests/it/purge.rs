@@ -115,3 +115,45 @@ fn purge_through_follower_survives_loss_of_leader() {
         cluster.stop().await;
     });
 }
+
+#[tokio::test]
+async fn read_of_deleted_offsets_reports_gap() {
+    const MESSAGES: &str = "/v1/topics/t/messages";
+    let broker = Broker::start().await;
+    broker.put("/v1/topics/t", json!({ "partitions": 2 })).await;
+    let publish = async |count: usize| {
+        // Requests without a key go to the partitions in turn.
+        for _ in 0..2 * count {
+            assert_eq!(broker.post_raw(MESSAGES, &[], "m").await.status(), 201);
+        }
+    };
+    publish(4).await;
+    broker.post("/v1/topics/t/purge", json!({ "before": "0:3,1:4" })).await;
+    let gap = |partition: u32, first: u64, last: u64| json!({ "partition": partition, "first": first, "last": last });
+    let page = broker.get(&format!("{MESSAGES}?from=0:0,1:2")).await;
+    assert_eq!(page["gaps"], json!([gap(0, 0, 2), gap(1, 2, 3)]));
+    assert_eq!(page["messages"][0]["offset"], 3);
+    let lines = broker.request(Method::GET, &format!("{MESSAGES}?partition=0&from=1"));
+    let lines = lines.header("accept", "application/x-ndjson").send().await.unwrap();
+    assert_eq!(lines.headers()["x-gaps"], "0:1-2");
+
+    // Neither a reader that has seen the gap nor one that starts at the oldest message misses anything.
+    let oldest = broker.get(&format!("{MESSAGES}?limit=1")).await;
+    assert!(oldest["gaps"].is_null(), "{oldest}");
+    for earlier in [page, oldest] {
+        let next =
+            broker.get(&format!("{MESSAGES}?from={}", earlier["next"].as_str().unwrap())).await;
+        assert!(next["gaps"].is_null(), "{next}");
+    }
+
+    let mut behind = subscribe(&broker, "?partition=0&from=1").await;
+    assert_eq!(behind.next().await.unwrap()["gap"], gap(0, 1, 2));
+    let mut emptied = subscribe(&broker, "?partition=1&from=2").await;
+    let mut earliest = subscribe(&broker, "?partition=1&from=earliest").await;
+    publish(2).await;
+    assert_eq!(emptied.next().await.unwrap()["gap"], gap(1, 2, 3));
+    for stream in [&mut behind, &mut emptied, &mut earliest] {
+        assert!(stream.next().await.unwrap()["gap"].is_null());
+    }
+    broker.stop().await;
+}

@@ -1,9 +1,10 @@
 //! Reads a topic by offset, without a subscription: pages and long polls.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
-use api::broker::Message;
+use api::broker::{Gap, Message};
 use chassis::clock_file::Skew;
 use erased::{boxed, join_all};
 use futures_util::future::BoxFuture;
@@ -38,7 +39,7 @@ const MAX_ATTEMPTS: usize = 5;
 pub struct Reader {
     router: Arc<Router>,
     pub(super) topic: Arc<TopicHandle>,
-    positions: Vec<Position>,
+    pub(super) positions: Vec<Position>,
     /// Also reads partitions that are added later.
     pub(super) includes_new_partitions: bool,
     max: usize,
@@ -49,15 +50,65 @@ pub struct Reader {
     outage: Option<MessageError>,
     /// False if the last read reached the end of every partition.
     pub has_more: bool,
+    /// The deleted offsets that the reads have skipped.
+    pub gaps: Vec<Gap>,
 }
 
-struct Position {
-    partition: u32,
-    offset: u64,
+pub(super) struct Position {
+    pub(super) partition: u32,
+    pub(super) offset: u64,
     /// The partition's version at the last read.
     seen: GroupVersion,
     /// The start of a live reader that is resolved only when the partition is up again.
-    deferred: Option<Locate>,
+    pub(super) deferred: Option<PartitionPosition>,
+    /// The offset is 0 and stands for the oldest message, so deleted offsets are no gap.
+    pub(super) is_earliest: bool,
+}
+
+/// The position of a live reader in one partition, as an event ID has it. A partition that is down has
+/// no known offset for a time or for `latest`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartitionPosition {
+    /// The next offset.
+    Offset(u64),
+    /// The first message at or after this Unix time, in milliseconds.
+    Time(u64),
+    /// The end of the partition at this Unix time, in milliseconds.
+    LatestAt(u64),
+}
+
+impl PartitionPosition {
+    const TIME: &str = "time-";
+    const LATEST: &str = "latest-";
+
+    /// Parses the form that [`fmt::Display`] writes.
+    pub fn parse(text: &str) -> Option<Self> {
+        if let Some(unix_ms) = text.strip_prefix(Self::TIME) {
+            return unix_ms.parse().ok().map(Self::Time);
+        }
+        if let Some(unix_ms) = text.strip_prefix(Self::LATEST) {
+            return unix_ms.parse().ok().map(Self::LatestAt);
+        }
+        text.parse().ok().map(Self::Offset)
+    }
+
+    pub(super) const fn locate(self) -> Locate {
+        match self {
+            Self::Offset(offset) => Locate::new(Start::Offset(offset)),
+            Self::Time(unix_ms) => Locate::new(Start::Time(unix_ms)),
+            Self::LatestAt(unix_ms) => Locate::latest_at(unix_ms),
+        }
+    }
+}
+
+impl fmt::Display for PartitionPosition {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Offset(offset) => offset.fmt(formatter),
+            Self::Time(unix_ms) => write!(formatter, "{}{unix_ms}", Self::TIME),
+            Self::LatestAt(unix_ms) => write!(formatter, "{}{unix_ms}", Self::LATEST),
+        }
+    }
 }
 
 /// The use of a [`Reader`].
@@ -85,9 +136,29 @@ pub struct ClientPosition {
     pub position: ReadPosition,
     /// The topic that has issued the position, if it is a cursor or an event ID.
     pub issuer: Option<Incarnation>,
+    /// The partitions for which an event ID has no offset yet. `position` has the offset 0 for them.
+    pub unresolved: BTreeMap<u32, PartitionPosition>,
 }
 
 impl ClientPosition {
+    /// Returns the position of a cursor or an event ID.
+    pub fn of_cursor(
+        issuer: Incarnation,
+        partitions: impl IntoIterator<Item = (u32, PartitionPosition)>,
+    ) -> Self {
+        let mut offsets = Vec::new();
+        let mut unresolved = BTreeMap::new();
+        for (partition, position) in partitions {
+            if let PartitionPosition::Offset(offset) = position {
+                offsets.push((partition, offset));
+            } else {
+                offsets.push((partition, 0));
+                unresolved.insert(partition, position);
+            }
+        }
+        Self { position: ReadPosition::Offsets(offsets), issuer: Some(issuer), unresolved }
+    }
+
     /// Returns true if another topic of the same name has issued the position.
     pub fn is_stale_for(&self, topic: &TopicHandle) -> bool {
         self.issuer.is_some_and(|issuer| issuer != Incarnation::of(topic))
@@ -96,7 +167,13 @@ impl ClientPosition {
 
 impl From<Start> for ClientPosition {
     fn from(start: Start) -> Self {
-        Self { position: ReadPosition::Start(start), issuer: None }
+        ReadPosition::Start(start).into()
+    }
+}
+
+impl From<ReadPosition> for ClientPosition {
+    fn from(position: ReadPosition) -> Self {
+        Self { position, issuer: None, unresolved: BTreeMap::new() }
     }
 }
 
@@ -118,7 +195,7 @@ impl Topics {
         mode: ReadMode,
     ) -> Result<Reader, MessageError> {
         let topic = self.node.directory().topic(topic)?;
-        self.open_reader(topic, partition, from, mode).await
+        self.open_reader(topic, partition, &from.clone().into(), mode).await
     }
 
     /// Like [`Self::reader`], for a client's position. The cursor of a deleted topic precedes all messages.
@@ -135,8 +212,8 @@ impl Topics {
             // The cursor may be from a broker whose catalog is ahead.
             topic = Box::pin(self.node.current_directory()).await?.topic(name)?;
         }
-        let earliest = ReadPosition::Start(Start::Earliest);
-        let position = if from.is_stale_for(&topic) { &earliest } else { &from.position };
+        let earliest = ClientPosition::from(Start::Earliest);
+        let position = if from.is_stale_for(&topic) { &earliest } else { from };
         self.open_reader(topic, partition, position, mode).await
     }
 
@@ -144,9 +221,10 @@ impl Topics {
         &self,
         topic: Arc<TopicHandle>,
         partition: Option<u32>,
-        from: &ReadPosition,
+        from: &ClientPosition,
         mode: ReadMode,
     ) -> Result<Reader, MessageError> {
+        let ClientPosition { position: from, unresolved, .. } = from;
         let partitions = match partition {
             Some(partition) => vec![partition],
             None => from.order(topic.partition_count()),
@@ -162,11 +240,15 @@ impl Topics {
                 None => Start::Earliest,
             },
         };
-        let positions = partitions
-            .into_iter()
-            .map(|number| self.locate(&topic, number, start_in(number), mode));
+        let positions = partitions.into_iter().map(|number| {
+            let start = match unresolved.get(&number) {
+                Some(position) => position.locate(),
+                None => Locate::new(start_in(number)),
+            };
+            self.locate(&topic, number, start, mode)
+        });
         let positions = join_all(positions).await.into_iter().collect::<Result<_, _>>()?;
-        Ok(Reader {
+        let mut reader = Reader {
             router: self.router.clone(),
             topic,
             positions,
@@ -175,7 +257,12 @@ impl Topics {
             first_position: 0,
             outage: None,
             has_more: false,
-        })
+            gaps: Vec::new(),
+        };
+        if mode == ReadMode::Live {
+            reader.resolve_earliest().await;
+        }
+        Ok(reader)
     }
 
     /// Resolves the start in one partition. Rejects an offset beyond its end, because waiting there
@@ -184,36 +271,40 @@ impl Topics {
         &self,
         topic: &TopicHandle,
         partition: u32,
-        start: Start,
+        locate: Locate,
         mode: ReadMode,
     ) -> Result<Position, MessageError> {
         let handle = topic.partition(partition)?;
-        let resolved =
-            |offset| Position { partition, offset, seen: GroupVersion::default(), deferred: None };
-        let from = match start {
-            Start::Earliest | Start::Offset(0) => return Ok(resolved(0)),
-            // The end of the partition shows whether an offset is valid.
-            Start::Offset(_) | Start::Latest => Start::Latest,
-            Start::Time(_) => start,
+        let start = locate.from;
+        let resolved = |offset| Position {
+            partition,
+            offset,
+            seen: GroupVersion::default(),
+            deferred: None,
+            is_earliest: start == Start::Earliest,
         };
         let opened_ms = self.node.skew().to_wall(self.node.now_ms());
-        let located = self.router.run_unless_down(handle, Locate::new(from), Grace::Failover).await;
+        let (query, deferred) = match start {
+            Start::Earliest | Start::Offset(0) => return Ok(resolved(0)),
+            // The end of the partition shows whether an offset is valid.
+            Start::Offset(offset) => (Locate::LATEST, PartitionPosition::Offset(offset)),
+            // The later end of the partition would skip the messages that appear until then.
+            Start::Latest => (locate, PartitionPosition::LatestAt(opened_ms)),
+            Start::Time(unix_ms) if locate.includes_open_transactions => {
+                (locate, PartitionPosition::LatestAt(unix_ms))
+            }
+            Start::Time(unix_ms) => (locate, PartitionPosition::Time(unix_ms)),
+        };
+        let located = self.router.run_unless_down(handle, query, Grace::Failover).await;
         match (located, start) {
             (Ok(latest), Start::Offset(offset)) => {
                 check_offset(&self.router, handle, offset, latest).await?;
                 Ok(resolved(offset))
             }
             (Ok(offset), _) => Ok(resolved(offset)),
-            (Err(error), _) if mode == ReadMode::Live && error.is_retryable() => Ok(match start {
-                Start::Offset(offset) => {
-                    Position { deferred: Some(Locate::new(start)), ..resolved(offset) }
-                }
-                // The later end of the partition would skip the messages that appear until then.
-                Start::Latest => {
-                    Position { deferred: Some(Locate::latest_at(opened_ms)), ..resolved(0) }
-                }
-                _ => Position { deferred: Some(Locate::new(start)), ..resolved(0) },
-            }),
+            (Err(error), _) if mode == ReadMode::Live && error.is_retryable() => {
+                Ok(Position { deferred: Some(deferred), ..resolved(0) })
+            }
             // The cursor keeps the offset, so the next request checks it.
             (Err(error), Start::Offset(offset)) if mode != ReadMode::Live && error.is_outage() => {
                 Ok(resolved(offset))
@@ -255,14 +346,34 @@ impl Reader {
         Incarnation::of(&self.topic)
     }
 
-    /// Returns the start in `partition` if it could not be resolved yet.
-    pub(super) fn deferred(&self, partition: u32) -> Option<Locate> {
-        self.positions.iter().find(|position| position.partition == partition)?.deferred
+    /// Returns the position in each partition.
+    pub fn positions(&self) -> impl Iterator<Item = (u32, PartitionPosition)> + '_ {
+        self.positions.iter().map(|position| {
+            let offset = PartitionPosition::Offset(position.offset);
+            (position.partition, position.deferred.unwrap_or(offset))
+        })
     }
 
-    /// Returns the next offset in each partition.
-    pub fn positions(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
-        self.positions.iter().map(|position| (position.partition, position.offset))
+    /// Moves each position that stands for the oldest message past the deleted offsets. A later read with
+    /// the cursor would otherwise report them as a gap.
+    #[boxed]
+    pub async fn resolve_earliest(&mut self) {
+        let mut calls = Vec::new();
+        for position in self.positions.iter().filter(|position| position.is_earliest) {
+            let partition = &self.topic.partitions[position.partition as usize];
+            calls.push(PartitionCall { partition, op: ReadPage { from: 0, max: 0 } });
+        }
+        if calls.is_empty() {
+            return;
+        }
+        let outcomes = self.router.query_each(&self.topic, &calls, Grace::Transfer).await;
+        let earliest = self.positions.iter_mut().filter(|position| position.is_earliest);
+        for (position, outcome) in earliest.zip(outcomes) {
+            if let Ok(PageReply { deleted_until: Some(offset), .. }) = outcome {
+                position.offset = offset;
+                position.is_earliest = false;
+            }
+        }
     }
 }
 
@@ -362,9 +473,13 @@ pub(crate) struct ReadPage {
 pub(crate) struct PageReply {
     pub(crate) messages: Vec<PartitionMessage>,
     seen: GroupVersion,
-    /// True if no message follows. Must stay last: 0.1.0 does not have it.
+    /// True if no message follows. 0.1.0 ends its reply before this field.
     #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
     is_end: bool,
+    /// The end of the deleted offsets, if the requested one is among them. 0.4.0 ends its reply before this
+    /// field.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    pub(super) deleted_until: Option<u64>,
 }
 
 impl Op for ReadPage {
@@ -375,11 +490,11 @@ impl Op for ReadPage {
     type Reply = PageReply;
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<PageReply, MessageError> {
-        let Self { from, max } = self;
+        let Self { from: requested, max } = self;
         let group = &ctx.group;
         let seen = ctx.handle.route.version(group);
         for _ in 0..MAX_ATTEMPTS {
-            let locate = move |machine: &PartitionMachine| Locations::page(machine, from, max);
+            let locate = move |machine: &PartitionMachine| Locations::page(machine, requested, max);
             let Page { from, locations } = group.query(locate).await?;
             let mut count = 0;
             let mut select = |offset| {
@@ -396,8 +511,17 @@ impl Op for ReadPage {
             // retried.
             if !messages.is_empty() || locations.is_empty() {
                 let next = Offset(messages.last().map_or(from, |last| last.offset + 1));
-                let has_more = group.local(move |machine| machine.state.has_messages_from(next));
-                return Ok(PageReply { messages, seen, is_end: !has_more.await? });
+                // The start of the log is read last, because it may have risen since the lookup.
+                let bounds = move |machine: &mut PartitionMachine| {
+                    let state = &machine.state;
+                    let is_deleted = state.is_before_start(Offset(requested));
+                    (state.has_messages_from(next), is_deleted.then(|| state.log_start().0))
+                };
+                let (has_more, log_start) = group.local(bounds).await?;
+                let first = messages.first().map_or(u64::MAX, |first| first.offset);
+                let deleted_until =
+                    log_start.map(|start| start.min(first)).filter(|end| *end > requested);
+                return Ok(PageReply { messages, seen, is_end: !has_more, deleted_until });
             }
         }
         Err(LogError::Unreadable { source: None }.into())
@@ -435,7 +559,7 @@ impl MessageSource for Reader {
     async fn poll(&mut self) -> Result<PollResult<ReadMessage>, MessageError> {
         let mut result = PollResult::default();
         let count = self.positions.len();
-        let mut read_to = Vec::new();
+        let mut progress = Vec::new();
         let mut bytes = 0;
         let mut skipped = 0;
         let mut outage = None;
@@ -477,9 +601,8 @@ impl MessageSource for Reader {
             let messages = reply.messages;
             bytes += messages.iter().map(|message| record_bytes(&message.record)).sum::<u64>();
             position.seen = reply.seen;
-            if let Some(last) = messages.last() {
-                read_to.push((number, last.offset + 1));
-            }
+            let next = messages.last().map(|last| last.offset + 1);
+            progress.push(Progress { position: number, deleted_until: reply.deleted_until, next });
             let partition = position.partition;
             if messages.is_empty() {
                 empty += 1;
@@ -491,8 +614,8 @@ impl MessageSource for Reader {
             result.messages.extend(messages.map(|message| ReadMessage { partition, message }));
         }
         // The positions advance only now, so that a failed or cancelled read skips no message.
-        for (number, offset) in read_to {
-            self.positions[number].offset = offset;
+        for progress in progress {
+            self.advance(progress);
         }
         self.outage = outage;
         self.first_position = (self.first_position + 1) % count.max(1);
@@ -506,7 +629,28 @@ impl MessageSource for Reader {
     }
 }
 
+/// The result of a read in one partition.
+#[derive(Clone, Copy)]
+struct Progress {
+    /// The index of the reader's position.
+    position: usize,
+    /// See [`PageReply::deleted_until`].
+    deleted_until: Option<u64>,
+    /// The offset after the last message, if the read has returned one.
+    next: Option<u64>,
+}
+
 impl Reader {
+    fn advance(&mut self, progress: Progress) {
+        let position = &mut self.positions[progress.position];
+        if let Some(end) = progress.deleted_until.filter(|_| !position.is_earliest) {
+            let partition = position.partition;
+            self.gaps.push(Gap { partition, first: position.offset, last: end - 1 });
+        }
+        position.offset = progress.next.or(progress.deleted_until).unwrap_or(position.offset);
+        position.is_earliest = false;
+    }
+
     /// Pairs each position with an operation on its partition. The partitions of a reader exist.
     fn calls<O>(&self, op: fn(&Position) -> O) -> Vec<PartitionCall<'_, O>> {
         let mut calls = Vec::with_capacity(self.positions.len());
@@ -604,11 +748,13 @@ impl ReadMessage {
             content_type,
             attributes,
             published_at: rfc3339(skew.to_wall(message.at_ms)),
+            gap: None,
         }
     }
 
-    /// Encodes the message as the data of an SSE event.
-    pub(super) fn into_json(self, skew: Skew) -> String {
-        serde_json::to_string(&self.into_api(skew)).expect("encoding a message as JSON cannot fail")
+    /// Encodes the message as the data of an SSE event, with the `gap` that precedes it.
+    pub(super) fn into_json(self, skew: Skew, gap: Option<Gap>) -> String {
+        serde_json::to_string(&Message { gap, ..self.into_api(skew) })
+            .expect("encoding a message as JSON cannot fail")
     }
 }

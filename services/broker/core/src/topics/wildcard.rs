@@ -18,7 +18,7 @@ use crate::directory::{ChangedTopics, Directory, TopicWatch};
 use crate::error::{MessageError, NotFound};
 use crate::topics::fanout::{PartitionEvents, TopicSubscriber};
 use crate::topics::incarnation::Incarnation;
-use crate::topics::read::{ClientPosition, ReadMode, ReadPosition, Reader};
+use crate::topics::read::{ClientPosition, PartitionPosition, ReadMode, ReadPosition, Reader};
 
 /// Maximum number of topics per subscriber.
 pub(crate) const MAX_TOPICS: usize = 1_000;
@@ -29,8 +29,8 @@ const CONCURRENCY: usize = 32;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Positions {
     pub incarnation: Incarnation,
-    /// The next offset in each partition.
-    pub offsets: BTreeMap<u32, u64>,
+    /// The position in each partition.
+    pub offsets: BTreeMap<u32, PartitionPosition>,
 }
 
 /// Events of one partition, with the name of their topic.
@@ -76,10 +76,9 @@ impl Topics {
             partitions: 0,
         };
         let start_of = |name: &Name| match resumed.map(|resumed| resumed.get(name)) {
-            Some(Some(Positions { incarnation, offsets })) => ClientPosition {
-                position: ReadPosition::Offsets(offsets.clone().into_iter().collect()),
-                issuer: Some(*incarnation),
-            },
+            Some(Some(Positions { incarnation, offsets })) => {
+                ClientPosition::of_cursor(*incarnation, offsets.clone())
+            }
             // The topic was created after the event from which the stream resumes.
             Some(None) => Start::Earliest.into(),
             None => from.into(),
@@ -130,7 +129,7 @@ impl WildcardSubscriber {
         if let Some(positions) = self.positions.get_mut(&update.topic)
             && positions.incarnation == update.incarnation
         {
-            positions.offsets.insert(update.events.partition, next);
+            positions.offsets.insert(update.events.partition, PartitionPosition::Offset(next));
         }
     }
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use api::broker::{
-    Appended, DEFAULT_READ, MAX_READ, Message, Messages, PublishLine, TOPIC_MESSAGES, WouldPublish,
+    Appended, DEFAULT_READ, Gap, MAX_READ, Message, Messages, PublishLine, TOPIC_MESSAGES,
+    WouldPublish,
 };
 use api::headers;
 use axum::Router;
@@ -38,6 +39,8 @@ use super::{incoming, node_header, position, settings, stored_response};
 
 /// Carries the cursor of the next page for NDJSON, whose body has no field for it.
 const NEXT: HeaderName = HeaderName::from_static("x-next");
+/// Carries the gaps of an NDJSON page, as `partition:first-last,…`.
+const GAPS: HeaderName = HeaderName::from_static("x-gaps");
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(TOPIC_MESSAGES, get(read))
@@ -188,6 +191,10 @@ impl ReadQuery {
 /// Reads messages by position, without a subscription. The `Accept` header selects a JSON page (the
 /// default), an `application/x-ndjson` page with the next cursor in `x-next`, or a live
 /// `text/event-stream`.
+///
+/// If retention or a purge has deleted a requested offset, the read continues at the oldest message. A
+/// JSON page reports the skipped offsets in `gaps`, an NDJSON page in the header `x-gaps`
+/// (`partition:first-last,…`), and a stream in the field `gap` of the next message.
 #[utoipa::path(get, path = "/v1/topics/{topic}/messages", tag = "topics",
     params(TopicParam,
         ("partition" = Option<u32>, Query,
@@ -249,14 +256,16 @@ async fn read(
         let key = binary_key(raw_query.as_deref()).unwrap_or_else(|| key.clone().into_bytes());
         messages.retain(|message| message.has_key(&key));
     }
+    reader.resolve_earliest().await;
     let next = reader.cursor();
     let messages: Vec<_> =
         messages.into_iter().map(|message| message.into_api(broker.node.skew())).collect();
     match accept {
-        Accept::Lines => lines(&messages, &next),
+        Accept::Lines => lines(&messages, &next, &reader.gaps),
         _ => {
             let cursor = reader.has_more.then(|| paging::encode(next.as_bytes()));
-            Ok(SharedJson::new(Paged::new(Messages { messages, next }, cursor)).into_response())
+            let page = Messages { messages, next, gaps: reader.gaps };
+            Ok(SharedJson::new(Paged::new(page, cursor)).into_response())
         }
     }
 }
@@ -330,7 +339,7 @@ fn position_after(id: &str) -> Result<ClientPosition, Problem> {
 }
 
 /// Encodes an NDJSON page. A line break in a payload is JSON whitespace, so a space replaces it.
-fn lines(messages: &[Message], next: &str) -> Result<Response, Problem> {
+fn lines(messages: &[Message], next: &str, gaps: &[Gap]) -> Result<Response, Problem> {
     let mut text = Vec::new();
     for message in messages {
         let line = serde_json::to_vec(message).map_err(|error| Problem::internal(&error))?;
@@ -342,7 +351,13 @@ fn lines(messages: &[Message], next: &str) -> Result<Response, Problem> {
     }
     let content_type = (header::CONTENT_TYPE, HeaderValue::from_static(headers::NDJSON));
     let next = HeaderValue::try_from(next).map_err(|error| Problem::internal(&error))?;
-    Ok(([content_type, (NEXT, next)], text).into_response())
+    let mut response = ([content_type, (NEXT, next)], text).into_response();
+    if !gaps.is_empty() {
+        let ranges = gaps.iter().map(|gap| format!("{}:{}-{}", gap.partition, gap.first, gap.last));
+        let ranges = HeaderValue::try_from(ranges.collect::<Vec<_>>().join(","));
+        response.headers_mut().insert(GAPS, ranges.map_err(|error| Problem::internal(&error))?);
+    }
+    Ok(response)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use api::problem::Code;
 use broker_core::directory::TopicHandle;
 use broker_core::topics::incarnation::Incarnation;
-use broker_core::topics::read::{ClientPosition, ReadPosition};
+use broker_core::topics::read::{ClientPosition, PartitionPosition, ReadPosition};
 use chassis::problem::Problem;
 use messaging::config::Start;
 use time::OffsetDateTime;
@@ -32,15 +32,24 @@ pub(super) fn start(text: &str) -> Result<Start, Problem> {
     Err(Problem::new(Code::InvalidRequest, detail))
 }
 
-/// Parses the position of a read: a [`start`] position or a cursor.
+/// Parses the position of a read: a [`start`] position or a cursor, `partition:offset,…`.
 pub(super) fn of_read(text: &str) -> Result<ClientPosition, Problem> {
     let (incarnation, rest) = Incarnation::split(text);
-    match from(rest)? {
-        position @ ReadPosition::Offsets(_) => {
-            Ok(ClientPosition { position, issuer: Some(incarnation) })
+    let pair = |part: &str| {
+        let (partition, position) = part.split_once(':')?;
+        Some((partition.parse::<u32>().ok()?, PartitionPosition::parse(position)?))
+    };
+    let Some(positions) = rest.split(',').map(pair).collect::<Option<Vec<_>>>() else {
+        return Ok(start(text)?.into());
+    };
+    let mut partitions = std::collections::BTreeSet::new();
+    for (partition, _position) in &positions {
+        if !partitions.insert(*partition) {
+            let detail = "the position lists a partition twice; give one offset per partition";
+            return Err(Problem::new(Code::InvalidRequest, detail));
         }
-        ReadPosition::Start(_) => Ok(start(text)?.into()),
     }
+    Ok(ClientPosition::of_cursor(incarnation, positions))
 }
 
 /// Parses the position of a seek, a purge or a reset. Operators write these lists of offsets themselves,
@@ -55,31 +64,22 @@ pub(super) fn in_topic(text: &str, topic: &TopicHandle) -> Result<ReadPosition, 
         );
         return Err(Problem::new(Code::RangeNotSatisfiable, detail));
     }
-    Ok(parsed.position)
-}
-
-/// Parses a [`start`] position or a list of offsets, `partition:offset,…`.
-fn from(text: &str) -> Result<ReadPosition, Problem> {
-    let pair = |part: &str| {
-        let (partition, offset) = part.split_once(':')?;
-        Some((partition.parse().ok()?, offset.parse().ok()?))
-    };
-    let Some(offsets) = text.split(',').map(pair).collect::<Option<Vec<(u32, u64)>>>() else {
-        return start(text).map(ReadPosition::Start);
-    };
-    let mut partitions = std::collections::BTreeSet::new();
-    for (partition, _offset) in &offsets {
-        if !partitions.insert(*partition) {
-            let detail = "the position lists a partition twice; give one offset per partition";
-            return Err(Problem::new(Code::InvalidRequest, detail));
-        }
+    if let Some(partition) = parsed.unresolved.keys().next() {
+        let detail = format!(
+            "the event ID has no offset for partition {partition}, which was down; use a later one"
+        );
+        return Err(Problem::new(Code::InvalidRequest, detail));
     }
-    Ok(ReadPosition::Offsets(offsets))
+    Ok(parsed.position)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn from(text: &str) -> Result<ReadPosition, Problem> {
+        of_read(text).map(|parsed| parsed.position)
+    }
 
     #[test]
     fn every_position_form_is_parsed() {

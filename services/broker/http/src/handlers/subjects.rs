@@ -12,6 +12,7 @@ use axum::response::Response;
 use broker_core::Broker;
 use broker_core::topics::fanout::PartitionEvents;
 use broker_core::topics::incarnation::Incarnation;
+use broker_core::topics::read::PartitionPosition;
 use broker_core::topics::wildcard::{Positions, TopicEvents, WildcardSubscriber};
 use chassis::connections::{HttpConsumer, Resource};
 use chassis::extract::Query;
@@ -51,7 +52,7 @@ struct SubjectsQuery {
 /// Sends the messages of every matching topic as server-sent events, including topics that are
 /// created later. Each event is a message with an additional `topic` field. Order is preserved
 /// within each partition. If more than 256 partitions match, events have no id and the stream
-/// cannot be resumed.
+/// cannot be resumed. The first message after deleted offsets reports them in the field `gap`.
 #[utoipa::path(get, path = "/v1/subjects", tag = "topics",
     params(
         ("match" = String, Query, description = "Pattern of dot-separated tokens. `*` matches one \
@@ -151,7 +152,11 @@ fn parse_id(id: &str) -> Result<BTreeMap<Name, Positions>, Problem> {
     let part = |part: &str| {
         let (rest, next) = part.rsplit_once(':')?;
         let (topic, partition) = rest.rsplit_once(':')?;
-        Some((topic.parse::<Name>().ok()?, partition.parse().ok()?, next.parse().ok()?))
+        Some((
+            topic.parse::<Name>().ok()?,
+            partition.parse().ok()?,
+            PartitionPosition::parse(next)?,
+        ))
     };
     let mut resumed: BTreeMap<Name, Positions> = BTreeMap::new();
     for text in id.split(',') {
@@ -180,7 +185,10 @@ mod tests {
         let name = |text: &str| text.parse::<Name>().unwrap();
         let at = |prefix, offsets: &[(u32, u64)]| Positions {
             incarnation: Incarnation::split(prefix).0,
-            offsets: offsets.iter().copied().collect(),
+            offsets: offsets
+                .iter()
+                .map(|(number, next)| (*number, PartitionPosition::Offset(*next)))
+                .collect(),
         };
         let positions = BTreeMap::from([
             (name("a.b"), at("", &[(0, 7), (1, 0)])),
@@ -190,6 +198,8 @@ mod tests {
         let text = id(&positions);
         assert_eq!(text, "a.b:0:7,a.b:1:0,c:0:1,9@d:0:2,d:1:3");
         assert_eq!(parse_id(&text).unwrap(), positions);
+        let unresolved = "a:0:latest-5,a:1:time-7";
+        assert_eq!(id(&parse_id(unresolved).unwrap()), unresolved);
         assert_eq!(parse_id(&id(&BTreeMap::new())).unwrap(), BTreeMap::new());
         for foreign in ["7", "a:b", "a:b:c", "a:0:1,", "a b:0:1"] {
             assert!(parse_id(foreign).is_err(), "{foreign}");

@@ -53,7 +53,7 @@ impl<'a> PartitionReader<'a> {
             paths::topic_api(self.topic),
             url_encoded(from.as_bytes())
         );
-        let Messages { mut messages, next } = self.request(&path).await?;
+        let Messages { mut messages, next, .. } = self.request(&path).await?;
         let after_last = messages.last().map(|message| message.offset + 1);
         let next = next.split_once(':').and_then(|(_, offset)| offset.parse().ok()).or(after_last);
         if let Some(key) = self.key {

@@ -10,7 +10,7 @@
 //! the others nor pins the ring's memory.
 //!
 //! **Invariant:** a subscriber receives every message from its offset on, in order and once, except
-//! for those that retention or compaction removes first.
+//! for those that retention or compaction removes first. The message after deleted offsets reports them.
 //! **Invariant:** only committed entries are read, so a delivered message is never revoked.
 
 mod feed;

@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use api::broker::Gap;
 use erased::boxed;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
-use messaging::config::Start;
 use tokio::sync::watch;
 
 use super::Fanout;
@@ -16,9 +16,8 @@ use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::node::Node;
 use crate::retry::Backoff;
-use crate::storage::log::record_bytes;
-use crate::topics::read::{Locate, ReadMessage, ReadPage, Reader, check_offset};
-use crate::topics::stats::PartitionStatsQuery;
+use crate::storage::log::{PartitionMessage, record_bytes};
+use crate::topics::read::{Locate, PartitionPosition, ReadMessage, ReadPage, Reader, check_offset};
 
 /// Maximum number of messages in a page that a lagging subscriber reads from the log.
 const PAGE_MESSAGES: usize = 100;
@@ -67,10 +66,12 @@ impl TopicSubscriber {
     /// from their start.
     pub(crate) fn new(fanout: &Arc<Fanout>, reader: &Reader) -> Result<Self, MessageError> {
         let mut updates = SelectAll::new();
-        for (number, offset) in reader.positions() {
-            let partition = reader.topic.partition(number)?;
-            let mut subscriber = PartitionSubscriber::new(fanout, partition, offset);
-            subscriber.deferred = reader.deferred(number);
+        for position in &reader.positions {
+            let partition = reader.topic.partition(position.partition)?;
+            let mut subscriber = PartitionSubscriber::new(fanout, partition);
+            subscriber.offset = position.offset;
+            subscriber.deferred = position.deferred;
+            subscriber.is_earliest = position.is_earliest;
             updates.push(subscriber.into_stream());
         }
         if reader.includes_new_partitions {
@@ -86,9 +87,8 @@ impl TopicSubscriber {
             match self.updates.next().await {
                 Some(Ok(SubscriberUpdate::Events(events))) => return Ok(events),
                 Some(Ok(SubscriberUpdate::Added(partitions))) => {
-                    let subscribe = |partition| {
-                        PartitionSubscriber::new(&self.fanout, partition, 0).into_stream()
-                    };
+                    let subscribe =
+                        |partition| PartitionSubscriber::new(&self.fanout, partition).into_stream();
                     self.updates.extend(partitions.iter().map(subscribe));
                 }
                 Some(Err(error)) => return Err(error),
@@ -127,13 +127,18 @@ struct PartitionSubscriber {
     /// Messages to request with the next page, estimated from the sizes in the last one.
     page_len: usize,
     /// The start that is still to be resolved, because the partition was down.
-    deferred: Option<Locate>,
+    deferred: Option<PartitionPosition>,
     /// Set once no message that was removed before the subscription started can follow.
     is_past_removed: bool,
+    /// While set, the offset 0 stands for the oldest message, so deleted offsets are no gap.
+    is_earliest: bool,
+    /// The deleted offsets that the next message reports.
+    gap: Option<Gap>,
 }
 
 impl PartitionSubscriber {
-    fn new(fanout: &Arc<Fanout>, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
+    /// Returns a subscriber that starts at the oldest message.
+    fn new(fanout: &Arc<Fanout>, partition: &Arc<PartitionHandle>) -> Self {
         let (tail, changes) = fanout.tail(partition);
         let fanout = fanout.clone();
         let partition = partition.clone();
@@ -142,10 +147,12 @@ impl PartitionSubscriber {
             partition,
             tail,
             changes,
-            offset,
+            offset: 0,
             page_len: 1,
             deferred: None,
             is_past_removed: false,
+            is_earliest: true,
+            gap: None,
         }
     }
 
@@ -169,46 +176,47 @@ impl PartitionSubscriber {
         loop {
             // Marked before the read, so that no later change is missed.
             self.changes.mark_unchanged();
-            match self.tail.read(self.offset) {
-                // The ring keeps messages that a purge or retention has removed.
-                TailRead::Ring(RingRead::Batch(_)) if !self.is_past_removed => {
-                    let router = &self.fanout.router;
-                    let stats = router.run_until_available(&self.partition, PartitionStatsQuery);
-                    self.offset = self.offset.max(Box::pin(stats).await?.earliest);
-                    self.is_past_removed = true;
+            let ring_offset = match self.tail.read(self.offset) {
+                // The ring keeps messages that a purge or retention has removed, and its shared events
+                // cannot report a gap.
+                TailRead::Ring(RingRead::Batch(batch))
+                    if !self.is_past_removed || self.gap.is_some() =>
+                {
+                    batch.end()
                 }
                 TailRead::Ring(RingRead::Batch(batch)) => {
                     let range = batch.range_from(self.offset);
                     self.offset = batch.end();
-                    if !range.is_empty() {
-                        return Ok(self.events(batch, range));
+                    if range.is_empty() {
+                        continue;
                     }
+                    return Ok(self.events(batch, range));
                 }
                 TailRead::Ring(RingRead::Empty) => {
                     self.is_past_removed = true;
                     // Cannot fail, because `tail` owns the sender.
                     let _ = self.changes.changed().await;
+                    continue;
                 }
-                TailRead::Ring(RingRead::Evicted(start)) => {
-                    if let Some(batch) = self.page(start).await? {
-                        let range = batch.range_from(self.offset);
-                        self.offset = batch.end();
-                        return Ok(self.events(Arc::new(batch), range));
-                    }
-                }
+                TailRead::Ring(RingRead::Evicted(start)) => start,
                 TailRead::Stopped if self.partition.route.deleted.is_cancelled() => {
                     return Err(NotFound::Topic(self.partition.topic.clone()).into());
                 }
                 TailRead::Stopped => return Err(LogError::Stopped.into()),
+            };
+            if let Some(batch) = self.page(ring_offset).await? {
+                let range = batch.range_from(self.offset);
+                self.offset = batch.end();
+                return Ok(self.events(Arc::new(batch), range));
             }
         }
     }
 
     /// Waits for the partition, and returns the offset of `start`.
-    async fn resolve(&self, start: Locate) -> Result<u64, MessageError> {
+    async fn resolve(&self, start: PartitionPosition) -> Result<u64, MessageError> {
         let router = &self.fanout.router;
-        let Start::Offset(offset) = start.from else {
-            return router.run_until_available(&self.partition, start).await;
+        let PartitionPosition::Offset(offset) = start else {
+            return router.run_until_available(&self.partition, start.locate()).await;
         };
         let latest = router.run_until_available(&self.partition, Locate::LATEST).await?;
         check_offset(router, &self.partition, offset, latest).await?;
@@ -219,28 +227,40 @@ impl PartitionSubscriber {
         PartitionEvents { partition: self.partition.number, batch, range }
     }
 
-    /// Reads a page from the log, because the ring starts at the later offset `start`.
-    async fn page(&mut self, start: u64) -> Result<Option<EventBatch>, MessageError> {
+    /// Reads a page from the log. If the log has no further message, the subscriber continues at `ring_offset`.
+    async fn page(&mut self, ring_offset: u64) -> Result<Option<EventBatch>, MessageError> {
         let page = ReadPage { from: self.offset, max: self.page_len };
-        let messages = match self.fanout.router.run_until_available(&self.partition, page).await {
+        let reply = match self.fanout.router.run_until_available(&self.partition, page).await {
             Err(MessageError::Log(LogError::Overloaded, _)) => {
                 OVERLOAD_BACKOFF.sleep().await;
                 return Ok(None);
             }
-            reply => reply?.messages,
+            reply => reply?,
         };
+        self.is_past_removed = true;
+        if let Some(end) = reply.deleted_until
+            && !(self.is_earliest && self.offset == 0)
+        {
+            let first = self.gap.map_or(self.offset, |gap| gap.first);
+            self.gap = Some(Gap { partition: self.partition.number, first, last: end - 1 });
+        }
+        let messages = reply.messages;
         let largest = messages.iter().map(|message| record_bytes(&message.record)).max();
         self.page_len =
             ((PAGE_BYTES / largest.unwrap_or(0).max(1)) as usize).clamp(1, PAGE_MESSAGES);
         let Some(last) = messages.last() else {
-            // Retention has removed everything before the ring.
-            self.offset = start;
+            self.offset = ring_offset;
             return Ok(None);
         };
         let end = last.offset + 1;
         let number = self.partition.number;
         let skew = self.fanout.router.node.skew();
-        let write = |message| ReadMessage { partition: number, message }.into_json(skew);
+        let first = messages[0].offset;
+        let gap = self.gap.take();
+        let write = |message: PartitionMessage| {
+            let gap = gap.filter(|_| message.offset == first);
+            ReadMessage { partition: number, message }.into_json(skew, gap)
+        };
         Ok(Some(EventBatch::new(messages, end, write)))
     }
 }

@@ -138,7 +138,7 @@ async fn follow(
             );
         }
         let encode = |message| {
-            ReadMessage { partition: number, message }.into_json(fanout.router.node.skew())
+            ReadMessage { partition: number, message }.into_json(fanout.router.node.skew(), None)
         };
         tail.push(fanout, EventBatch::new(reply.messages, from.offset, encode));
         tokio::time::sleep(DELAY_PER_SUBSCRIBER.saturating_mul(subscribers).min(MAX_BATCH_DELAY))
