@@ -122,7 +122,7 @@ pub use header_lookup::find_header;
 pub use listen::client_common_name;
 #[doc(hidden)]
 pub use process::run_checked_service;
-pub use process::{ProcessArgs, run, run_service, run_with_args};
+pub use process::{ProcessArgs, print_usage, run, run_service, run_with_args};
 pub use raw_handler::{RawConnection, RawStream};
 pub use request_info::{is_body_received, is_secure, peer_address, route};
 pub use review::ServiceToken;

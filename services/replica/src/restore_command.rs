@@ -10,9 +10,6 @@ use crate::archiving;
 use crate::config::restore_options::RestoreOptions;
 use crate::restore::{Restored, restore_snapshot};
 
-/// Exit code for an invalid command line.
-const USAGE: u8 = 2;
-
 impl Restored {
     fn report(&self) {
         let Self { group, count, from, time_ms, data_dir, is_shard } = self;
@@ -34,10 +31,7 @@ impl Restored {
 pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
     let options = match RestoreOptions::try_parse_from(arguments.into_iter().skip(1)) {
         Ok(options) => options,
-        Err(error) => {
-            let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
-        }
+        Err(error) => return chassis::print_usage(&error),
     };
     match restore(&options) {
         Ok(groups) => {

@@ -15,5 +15,8 @@ mod open_files;
 mod preflight;
 mod run;
 mod signals;
+mod stdout;
 
 pub use run::{ProcessArgs, run, run_checked_service, run_service, run_with_args};
+pub(crate) use stdout::print;
+pub use stdout::print_usage;

@@ -1,6 +1,5 @@
 //! Runs the subcommand that the command line selects, by default the server.
 
-use std::io::Write as _;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -23,6 +22,7 @@ use super::notify::{extend_start_timeout, notify};
 use super::open_files;
 use super::preflight::{self, Target};
 use super::signals::{Hangups, Signals};
+use super::stdout::{print, print_usage};
 use crate::VERSION;
 use crate::clock::Clock;
 use crate::config::facade::Adapter;
@@ -199,13 +199,9 @@ fn parse_or_finish(
         Ok(Invocation::Run(task, sources)) => return ControlFlow::Continue((task, sources)),
         Ok(Invocation::Man) => manual::man_page(&command).expect("writing to memory cannot fail"),
         Ok(Invocation::Completion(shell)) => manual::completion_script(command, shell),
-        Err(error) => {
-            let _ = error.print();
-            return ControlFlow::Break(ExitCode::from(error.exit_code().clamp(0, 255) as u8));
-        }
+        Err(error) => return ControlFlow::Break(print_usage(&error)),
     };
-    print(&output);
-    ControlFlow::Break(ExitCode::SUCCESS)
+    ControlFlow::Break(print(&output, ExitCode::SUCCESS))
 }
 
 /// Prints a fatal error and returns the exit code.
@@ -233,17 +229,9 @@ fn print_warnings(service: &str, warnings: &[String]) {
     }
 }
 
-/// Writes to standard output. A closed pipe, as with `| head`, is not an error.
-fn print(text: &str) {
-    let _ = std::io::stdout().write_all(text.as_bytes());
-}
-
 fn run_healthcheck(probe: &Probe) -> ExitCode {
     match probe.query() {
-        Ok(Ok(body)) => {
-            print(&format!("{body}\n"));
-            ExitCode::SUCCESS
-        }
+        Ok(Ok(body)) => print(&format!("{body}\n"), ExitCode::SUCCESS),
         Ok(Err(body)) => {
             telemetry::note!("{body}");
             ExitCode::FAILURE
@@ -300,8 +288,7 @@ impl Launch {
         if let Err(error) = combine(self.info.service, &errors) {
             return report_error(self.info.service, &error, USAGE);
         }
-        print(&config::show(effective));
-        ExitCode::SUCCESS
+        print(&config::show(effective), ExitCode::SUCCESS)
     }
 
     fn serve(self, service_files: Result<(), StartError>, start: Start<'_>) -> ExitCode {

@@ -60,10 +60,7 @@ fn run_subcommand<O: clap::Parser>(
             telemetry::note!("quartet-coordinator: {}", chassis::problem::chain(&*error));
             ExitCode::FAILURE
         }
-        Err(error) => {
-            let _ = error.print();
-            ExitCode::from(if error.use_stderr() { USAGE } else { 0 })
-        }
+        Err(error) => chassis::print_usage(&error),
     }
 }
 
