@@ -35,7 +35,8 @@ func TestMigrationKeepsKubernetesObjects(t *testing.T) {
 
 	destination := newCluster(t, harness.Options{Size: 1})
 	member := destination.Members[0]
-	RunProgram(t, string(harness.Coordinator), "migrate", "--endpoints", source.Members[0].ClientURL,
+	// The lease of the killed API server can expire during the migration.
+	RunProgram(t, string(harness.Coordinator), "migrate", "--endpoints", source.Members[0].ClientURL, "--allow-incomplete",
 		"--data-dir", member.DataDir, "--name", member.Name, "--initial-cluster", destination.InitialCluster())
 	source.Stop()
 	Check(t, destination.Start())
@@ -71,7 +72,8 @@ func TestMigrationToClusterNeedsNoRelistAfterCompactionsAndLeaderKill(t *testing
 	// As on etcd, an idle watch can resume after a compaction only if it gets progress notifications.
 	cluster := newCluster(t, harness.Options{Size: 3, Flags: []string{"--watch-progress-notify-interval=5s"}})
 	backup := filepath.Join(t.TempDir(), "etcd.backup")
-	RunProgram(t, string(harness.Coordinator), "migrate", "--from", source.Members[0].ClientURL, "--output", backup)
+	RunProgram(t, string(harness.Coordinator), "migrate", "--from", source.Members[0].ClientURL, "--output", backup,
+		"--allow-incomplete")
 	source.Stop()
 	for _, member := range cluster.Members {
 		RunProgram(t, string(harness.Coordinator), "restore", "--from", backup, "--data-dir", member.DataDir,

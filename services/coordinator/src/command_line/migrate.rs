@@ -33,9 +33,12 @@ pub(super) struct Options {
     #[arg(long, value_name = "N", default_value_t = 1_000_000_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     bump_revision: u64,
-    /// Fail instead of printing a warning if etcd changes during the migration
-    #[arg(long)]
+    /// Fail if etcd changes during the migration. This is the default
+    #[arg(long, conflicts_with = "allow_incomplete")]
     require_unchanged: bool,
+    /// Keep the copy even if etcd changes meanwhile, has a CORRUPT alarm or has an invalid password hash
+    #[arg(long)]
+    allow_incomplete: bool,
     /// The quota_bytes setting of the new cluster, which the data must fit into
     #[arg(long, alias = "quota-backend-bytes", value_name = "BYTES")]
     #[arg(env = "QUARTET_QUOTA_BYTES", default_value_t = DEFAULT_QUOTA_BYTES)]
@@ -61,7 +64,7 @@ pub(super) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
         source: options.source.source()?,
         destination: destination.clone(),
         import: ImportOptions { bump_revision, quota_bytes, max_request_bytes },
-        require_unchanged: options.require_unchanged,
+        allow_incomplete: options.allow_incomplete && !options.require_unchanged,
     })?;
     let Report { keys, leases, users, roles, source_revision, revision, .. } = report;
     telemetry::note!(

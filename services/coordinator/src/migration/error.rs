@@ -89,9 +89,14 @@ pub(crate) enum MigrationError {
     Overtaken(Revision),
     #[error(
         "etcd changed during the migration, so nothing was written: {0}; stop etcd's clients and \
-         migrate again"
+         migrate again, or pass --allow-incomplete"
     )]
     SourceChanged(String),
+    #[error(
+        "the copy would be incomplete, so nothing was written: {0}; to accept that, pass \
+         --allow-incomplete"
+    )]
+    Incomplete(String),
 }
 
 impl MigrationError {

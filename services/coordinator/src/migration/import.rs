@@ -35,6 +35,8 @@ pub(super) struct Imported {
     pub(super) store: Store,
     pub(super) source_revision: Revision,
     pub(super) warnings: Vec<String>,
+    /// The reasons why the store may lack a part of etcd's state.
+    pub(super) omissions: Vec<String>,
 }
 
 /// Reads the current state from a bbolt file. The limits are checked before any value is loaded.
@@ -43,7 +45,12 @@ pub(super) fn read(
     options: ImportOptions,
     progress: &mut Progress,
 ) -> Result<Imported, MigrationError> {
-    let mut import = Import { database: Database::open(file)?, options, warnings: Vec::new() };
+    let mut import = Import {
+        database: Database::open(file)?,
+        options,
+        warnings: Vec::new(),
+        omissions: Vec::new(),
+    };
     import.check_alarms()?;
     let auth = import.auth()?;
     let current = import.find_current_values(progress)?;
@@ -64,13 +71,14 @@ pub(super) fn read(
             options.quota_bytes
         ));
     }
-    Ok(Imported { store, source_revision, warnings: import.warnings })
+    Ok(Imported { store, source_revision, warnings: import.warnings, omissions: import.omissions })
 }
 
 struct Import {
     database: Database,
     options: ImportOptions,
     warnings: Vec<String>,
+    omissions: Vec<String>,
 }
 
 /// The result of the first pass over the history.
@@ -128,7 +136,7 @@ impl Import {
         let alarms =
             self.decode_all(schema::ALARMS, |entry| AlarmMember::decode(&entry.key).ok())?;
         for corrupt in alarms.iter().filter(|member| member.alarm.0 == Alarm::Corrupt) {
-            self.warnings.push(format!(
+            self.omissions.push(format!(
                 "etcd has a CORRUPT alarm for member {:x}; do not use a copy of that member",
                 corrupt.member_id.0
             ));
@@ -287,7 +295,7 @@ impl Import {
             Ok(hash) => Ok(Some(hash)),
             Err(reason @ BcryptError::Malformed) => {
                 let name = &user.name;
-                self.warnings.push(format!("the password of {name:?} was not copied: {reason}"));
+                self.omissions.push(format!("the password of {name:?} cannot be copied: {reason}"));
                 Ok(None)
             }
             Err(reason @ BcryptError::Cost(_)) => {
@@ -361,7 +369,8 @@ mod tests {
     fn snapshots_of_etcd_3_4_and_3_7_give_same_current_state() {
         let [old, new] = SNAPSHOTS.map(|snapshot| import(snapshot, OPTIONS).unwrap());
         assert_eq!(old.store.mvcc.keys_hash(None), new.store.mvcc.keys_hash(None));
-        for Imported { store, source_revision, warnings } in [old, new] {
+        for Imported { store, source_revision, warnings, omissions } in [old, new] {
+            assert!(omissions.is_empty(), "{omissions:?}");
             let store = Store::decode(&store.encode()).unwrap();
             assert_eq!((source_revision.0, store.revision().0, warnings), (50, 1050, vec![]));
             assert_eq!((store.mvcc.compacted().0, store.mvcc.live_keys()), (1050, 44));

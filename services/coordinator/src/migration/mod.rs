@@ -57,8 +57,8 @@ pub(crate) struct Migration {
     pub(crate) source: Source,
     pub(crate) destination: Destination,
     pub(crate) import: ImportOptions,
-    /// If true, a change of the source during the migration is an error instead of a warning.
-    pub(crate) require_unchanged: bool,
+    /// If true, a copy that may lack a part of the source causes a warning instead of an error.
+    pub(crate) allow_incomplete: bool,
 }
 
 /// The summary of a successful migration.
@@ -118,14 +118,18 @@ impl Migration {
                 (file, Some((etcd, before)))
             }
         };
-        let Imported { store, source_revision, mut warnings } =
+        let Imported { store, source_revision, mut warnings, omissions } =
             import::read(file, self.import, progress)?;
+        if !omissions.is_empty() && !self.allow_incomplete {
+            return Err(MigrationError::Incomplete(omissions.join("; ")));
+        }
+        warnings.extend(omissions);
         let copy = staged.write(store, progress).await?;
         if let Some((etcd, before)) = &live {
             let changes = verify::compare(&copy, source_revision, etcd, before, progress).await?;
             if !changes.is_empty() {
                 let changes = changes.join("; ");
-                if self.require_unchanged {
+                if !self.allow_incomplete {
                     return Err(MigrationError::SourceChanged(changes));
                 }
                 warnings.push(format!(

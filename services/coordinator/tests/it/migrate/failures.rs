@@ -111,7 +111,7 @@ async fn changes_after_snapshot_are_reported() {
     let Some(etcd) = testkit::Server::etcd().await else { return };
     let dir = tempfile::tempdir().unwrap();
     for (options, text) in [
-        ("--data-dir new --require-unchanged", "keys were written, from revision 1 to 2"),
+        ("--data-dir new", "keys were written, from revision 1 to 2"),
         ("--data-dir new --bump-revision 1", "etcd has reached revision 3"),
     ] {
         let (process, resume) = start_held(dir.path(), &etcd, options).await;
@@ -119,7 +119,8 @@ async fn changes_after_snapshot_are_reported() {
         resume.send(None).unwrap();
         assert_aborts(process, dir.path(), text).await;
     }
-    let (mut process, resume) = start_held(dir.path(), &etcd, "--data-dir new").await;
+    let (mut process, resume) =
+        start_held(dir.path(), &etcd, "--data-dir new --allow-incomplete").await;
     put(&etcd).await;
     v3(&etcd.url(), "", "lease/grant", json!({ "TTL": 5000 })).await;
     v3(&etcd.url(), "", "auth/role/add", json!({ "name": "late" })).await;
