@@ -16,6 +16,8 @@ use crate::client::Client;
 use crate::errors::{access_refused, exception, precondition_failed, with_retries};
 
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
+/// The argument with which `quartet apply` marks an alternate exchange from a RabbitMQ policy.
+const POLICY_ALTERNATE: &str = "x-quartet-alternate-from-policy";
 
 impl Client {
     pub(crate) async fn declare_exchange(
@@ -49,6 +51,27 @@ impl Client {
         let name = self.exchange_name(&declare.exchange)?;
         self.may_declare(&name)?;
         virtual_host::claim(&mut spec.arguments, &name, self.virtual_host.namespace());
+        match self.declare_spec(name.clone(), spec.clone()).await {
+            // As in RabbitMQ, a declaration does not repeat what a policy has set.
+            Err(error)
+                if error.code == ReplyCode::PreconditionFailed && spec.alternate.is_none() =>
+            {
+                spec.alternate = Some(self.policy_alternate(&name).await?.ok_or(error)?);
+                self.declare_spec(name, spec).await
+            }
+            result => result,
+        }
+    }
+
+    /// Returns the alternate of an existing exchange, if it comes from a policy.
+    async fn policy_alternate(&self, name: &Name) -> Result<Option<Name>, Exception> {
+        let catalog = self.broker().node.current_catalog().await.map_err(exception)?;
+        let Some(exchange) = catalog.routing().exchange(name) else { return Ok(None) };
+        let is_from_policy = exchange.spec.arguments.get(POLICY_ALTERNATE).is_some();
+        Ok(exchange.spec.alternate.clone().filter(|_| is_from_policy))
+    }
+
+    async fn declare_spec(&self, name: Name, spec: ExchangeSpec) -> Result<Changed, Exception> {
         let exchanges = &self.broker().exchanges;
         if let Err(denied) = self.may_create_exchange(&name, &spec) {
             let catalog = self.broker().node.current_catalog().await.map_err(exception)?;

@@ -96,6 +96,24 @@ async fn exclusive_queue_is_locked_and_its_name_is_free_after_close() {
 }
 
 #[tokio::test]
+async fn redeclaration_may_omit_only_alternate_from_policy() {
+    let broker = Broker::start().await;
+    let mut client = broker.connect().await;
+    let declared = FieldTable::new().with("alternate-exchange", "amq.fanout");
+    let imported = declared.clone().with("x-quartet-alternate-from-policy", true);
+    client.call(ExchangeDeclare { arguments: declared, ..exchange("declared", "direct") }).await;
+    client.call(ExchangeDeclare { arguments: imported, ..exchange("imported", "direct") }).await;
+    client.call(exchange("imported", "direct")).await;
+    client.declare(durable("rest")).await;
+    client.call(binding("amq.fanout", "", "rest")).await;
+    client.publish(route("imported", "unbound"), &Properties::default(), b"").await;
+    assert_eq!(client.ready("rest").await, 1);
+    for different in [exchange("declared", "direct"), exchange("imported", "topic")] {
+        assert_eq!(broker.connect().await.error(different).await, 406);
+    }
+}
+
+#[tokio::test]
 async fn cycle_of_exchanges_stores_one_copy_and_alternate_gets_the_rest() {
     let broker = Broker::start().await;
     let mut client = broker.connect().await;
