@@ -42,7 +42,7 @@ use crate::demo::DemoArgs;
 use crate::experiment::Experiment;
 use crate::http::CertificateArgs;
 use crate::init::InitArgs;
-use crate::output::Output;
+use crate::output::{Output, exit_with_usage};
 use crate::{help, url};
 
 /// Command-line client for Quartet: coordinator, broker, replica and gateway.
@@ -68,9 +68,9 @@ impl Args {
     pub(crate) fn from_line(line: &[OsString]) -> Self {
         let mut program = help::with_groups(Self::command());
         let mut matches =
-            program.try_get_matches_from_mut(line).unwrap_or_else(|error| error.exit());
+            program.try_get_matches_from_mut(line).unwrap_or_else(|error| exit_with_usage(&error));
         let mut args = Self::from_arg_matches_mut(&mut matches)
-            .unwrap_or_else(|error| error.format(&mut program).exit());
+            .unwrap_or_else(|error| exit_with_usage(&error.format(&mut program)));
         args.global.join_endpoints(line);
         args
     }
@@ -260,8 +260,12 @@ pub(crate) enum Command {
     /// Create or update the resources of a file from `quartet export`, or of RabbitMQ's definitions.
     ///
     /// The services check the whole file before the first write. Omitted settings take their
-    /// defaults, as with PUT. Resources that the file does not name are kept.
+    /// defaults, as with PUT. Resources that the file does not name are kept. If a part of the file
+    /// cannot be applied, the command lists it and changes nothing.
     Apply(ApplyArgs),
+    /// Kill the processes of a command whose `quartet lock` has died. Its watchdog runs this.
+    #[command(hide = true)]
+    LockCleanup(crate::commands::lock::CleanupArgs),
     /// Archive a service continuously, and restore it to a point in time.
     ///
     /// Requires the separate program quartet-backup.

@@ -1,4 +1,4 @@
-//! Files that services reload while the CLI changes them.
+//! Atomic replacement of files, such as those that services reload while the CLI changes them.
 //!
 //! **Invariant:** a reader sees the complete old or the complete new content, also after a crash.
 
@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 /// The mode of a file with secrets.
 pub(crate) const PRIVATE: u32 = 0o600;
 /// The mode of a file without secrets.
-pub(crate) const PUBLIC: u32 = 0o644;
+pub const PUBLIC: u32 = 0o644;
 
 const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
@@ -24,7 +24,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<String> {
 }
 
 /// Creates a file with `mode`, or replaces one and keeps its owner, mode and ACL. Follows symlinks.
-pub(crate) fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+pub fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     write_and_rename(&target, text, mode)
         .with_context(|| format!("cannot write {}", path.display()))

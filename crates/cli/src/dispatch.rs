@@ -19,14 +19,15 @@ use crate::endpoints::Endpoints;
 use crate::experiment;
 use crate::http::{Http, is_flag};
 use crate::output::{self, Output};
-use crate::{companion, demo, init};
+use crate::{companion, demo, init, stdout};
 
 /// Executes the parsed command line.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    for flag in ineffective_flags(&args) {
-        output::note!("warning: {flag} has no effect on this command");
-    }
+    warn_of_ineffective_flags(&args);
     let Args { global, certificate, command } = args;
+    if may_follow_stream(&command) {
+        stdout::exit_on_failure();
+    }
     if let Command::Backup(args) = &command {
         let program = companion::find_program(backup::PROGRAM)?;
         return backup::run(args, companion::command(&program, &global, &certificate));
@@ -64,6 +65,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Coordinator(command) => coordinator::run(&session()?, command).await,
         Command::Lease(command) => lease::run(&session()?, command).await,
         Command::Lock(command) => lock::run(&session()?, command).await,
+        Command::LockCleanup(args) => lock::clean_up(args),
         Command::Election(command) => election::run(&session()?, command).await,
         Command::Service(command) => service::run(&session()?, command).await,
         Command::Rpc(args) => rpc::run(&session()?, args).await,
@@ -84,13 +86,23 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Backup(_) => unreachable!("it has replaced this process"),
         Command::Bench(args) => bench::run(args, port_offset, output),
         Command::Completion { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Args::command(), "quartet", &mut script);
-            output::bytes(&script);
+            print_completion(shell);
             Ok(())
         }
         Command::Man { to } => write_manual(to.as_deref()),
     }
+}
+
+fn warn_of_ineffective_flags(args: &Args) {
+    for flag in ineffective_flags(args) {
+        output::note!("warning: {flag} has no effect on this command");
+    }
+}
+
+fn print_completion(shell: clap_complete::Shell) {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Args::command(), "quartet", &mut script);
+    output::bytes(&script);
 }
 
 /// Writes the man pages into `directory`, or the main page to the standard output.
@@ -117,12 +129,30 @@ const fn calls_service(command: &Command) -> bool {
         )
 }
 
+/// Returns true if the command can print until it is interrupted. `kv` and `api` otherwise print only
+/// as their last step.
+const fn may_follow_stream(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Kv(_)
+            | Command::Api(_)
+            | Command::Top(_)
+            | Command::Topic(topic::TopicCommand::Follow { .. })
+            | Command::Queue(queue::QueueCommand::Stream(_))
+            | Command::Live(live::LiveCommand::Subscribe(_) | live::LiveCommand::Reply(_))
+            | Command::Replica(ReplicaCommand::Changes { .. })
+            | Command::Election(election::ElectionCommand::Observe { .. })
+            | Command::Service(service::ServiceCommand::Watch { .. })
+    )
+}
+
 const fn prints_no_data(command: &Command) -> bool {
     matches!(
         command,
         Command::Down { .. }
             | Command::Demo(_)
             | Command::Experiment(_)
+            | Command::LockCleanup(_)
             | Command::Completion { .. }
             | Command::Man { .. }
     )

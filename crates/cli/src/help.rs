@@ -94,7 +94,8 @@ mod tests {
             }
         }
         listed.sort_unstable();
-        let mut commands: Vec<_> = program.get_subcommands().map(clap::Command::get_name).collect();
+        let visible = program.get_subcommands().filter(|command| !command.is_hide_set());
+        let mut commands: Vec<_> = visible.map(clap::Command::get_name).collect();
         commands.sort_unstable();
         assert_eq!(listed, commands, "add a new command to one of `GROUPS`");
         assert!(help.contains("Start a local cluster") && help.contains("--endpoint"), "{help}");

@@ -22,8 +22,9 @@
 //! - [`cluster`]: the local cluster of `quartet up`, `down`, `status` and `node`.
 //! - `http`: HTTP clients and the formatting of their errors.
 //! - [`output`]: tables, JSON and diagnostics.
+//! - `stdout`: the treatment of output that cannot be written.
 //! - `terminal`: escaping of control characters.
-//! - `atomic_file`: replacement of files that services reload.
+//! - [`atomic_file`]: atomic replacement of files.
 //! - `token_text`: edits of a token file.
 //! - `token_secret`: generation and hashing of bearer tokens.
 //! - `url`: validation of names, keys and URLs.
@@ -32,6 +33,8 @@
 //!
 //! # Invariants
 //!
+//! - Exit code 0 means that the command has done everything, except for the omissions that the user
+//!   has accepted with a flag. It does not depend on `--output`.
 //! - With one endpoint, commands report the first failure, except for the demo, the waits
 //!   and lease keepalives. With several, they fail over. Only safe requests are ever retried.
 //! - The demo's expected totals come from a pass over the input rows that shares no code with the
@@ -40,12 +43,13 @@
 mod args;
 pub mod output;
 
-mod atomic_file;
+pub mod atomic_file;
 mod endpoints;
 mod exit;
 mod help;
 mod http;
 mod program;
+mod stdout;
 mod terminal;
 mod token_secret;
 mod token_text;
@@ -79,7 +83,10 @@ pub fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(command) {
+    let result = runtime.block_on(command);
+    let has_lost_output = stdout::report_failure();
+    match result {
+        Ok(()) if has_lost_output => ExitCode::FAILURE,
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if let Some(exit::ExitWith(code)) = error.downcast_ref() {

@@ -9,9 +9,10 @@ use std::io::Write;
 use comfy_table::presets;
 use serde::Serialize;
 
+use crate::stdout;
 use crate::terminal::{safe_for, single_line};
 
-/// Like `println!`, but exits with 0 if stdout is closed, as in `quartet status | head -1`.
+/// Like `println!`, but a write error fails the command when it ends, and a closed pipe is ignored.
 #[macro_export]
 macro_rules! say {
     ($($text:tt)*) => { $crate::output::line(format_args!($($text)*)) };
@@ -61,19 +62,21 @@ pub(crate) fn event(text: &str) {
 
 /// Writes to stdout, byte for byte unless it is a terminal.
 pub(crate) fn bytes(bytes: &[u8]) {
-    write_unescaped(&safe_for(&std::io::stdout(), bytes));
+    stdout::write(&safe_for(&std::io::stdout(), bytes));
 }
 
 /// Moves the cursor to the top and clears the screen.
 pub(crate) fn clear_screen() {
-    write_unescaped(b"\x1b[H\x1b[J");
+    stdout::write(b"\x1b[H\x1b[J");
 }
 
-fn write_unescaped(bytes: &[u8]) {
-    let mut out = std::io::stdout().lock();
-    if out.write_all(bytes).and_then(|()| out.flush()).is_err() {
-        std::process::exit(0);
+/// Prints the help, the version or the usage error with which clap has ended, and exits.
+pub fn exit_with_usage(error: &clap::Error) -> ! {
+    let printed = error.print();
+    if !error.use_stderr() {
+        stdout::record(printed);
     }
+    std::process::exit(if stdout::report_failure() { 1 } else { error.exit_code() })
 }
 
 /// Formats a number with its noun: `1 key`, `2 keys`.

@@ -79,7 +79,7 @@ class Records(ClusterTest):
         self.assertEqual(self.cluster.rest("PUT", "topics/hashed", view)["key_hash"], "murmur2")
         for method in ("PUT", "PATCH"):
             self.assertEqual(request(port, method, "/v1/topics/hashed", {"key_hash": "fnv"}).status, 409)
-        exported = self.cluster.quartet("export")
+        exported = self.cluster.quartet("export", "--only", "broker")
         self.cluster.rest("DELETE", "topics/hashed")
         self.cluster.quartet("apply", "-f", "-", stdin=exported)
         self.assertEqual(self.cluster.rest("GET", "topics/hashed")["key_hash"], "murmur2")

@@ -105,13 +105,23 @@ class Import(ClusterTest):
         source.hexpire("expiring", 600, "field")
         self.source(20).set("distant", 1)
         self.client.mset({"taken": "old", "own": 1})
-        rejected, copied = self.run_import(status=1)
-        names = {"", "k" * 1025, "expiring", "large expiring", "distant"}
+        rejected, copied = self.run_import("--allow-incomplete", status=1)
+        names = {"", "k" * 1025, "expiring", "large expiring", "distant", "own"}
         self.assertEqual((set(rejected), copied, self.client.get("taken")), (names | {"taken"}, 2, b"old"))
-        self.assertEqual(set(self.run_import("--replace", status=1)[0]), names)
+        self.assertEqual(set(self.run_import("--replace", "--allow-incomplete", status=1)[0]), names)
         self.assertEqual(self.client.mget("taken", "own", "fine"), [b"new", b"1", b"1"])
         self.assertEqual(self.client.lindex("huge element", -1), source.lindex("huge element", -1))
         self.assertEqual(self.client.dbsize(), 4)
+
+    def test_keys_that_source_has_deleted_are_named_or_deleted(self):
+        self.source().mset({"session": 1, "color": 1})
+        self.source(5).rpush("jobs", 1)
+        self.assertEqual(self.run_import(), ({}, 3))
+        self.source().delete("session")
+        self.source(5).lpop("jobs")
+        self.assertEqual(set(self.run_import("--replace", status=1)[0]), {"session", "jobs"})
+        self.assertEqual(self.run_import("--delete-extra"), ({}, 1))
+        self.assertEqual((self.client.keys(), self.connect(db=5).keys()), ([b"color"], []))
 
     def import_large(self, add):
         """Imports the key `large`, to which `add` adds elements by their numbers. Returns both sides."""
@@ -196,7 +206,8 @@ class Import(ClusterTest):
         source.expire("jobs", 3600)
         source.xadd("drained", {"a": 1}, id="5-5", maxlen=0, approximate=False)
         source.xgroup_create("unused", "workers", mkstream=True)
-        self.assertEqual(self.run_import(), ({}, 3))
+        self.assertEqual(list(self.run_import(status=1)[0]), ["jobs"])
+        self.assertEqual(self.run_import("--allow-incomplete"), ({}, 3))
 
         # The import leaves out the pending ID of the deleted entry.
         source.xack("jobs", "workers", "9-0")

@@ -52,7 +52,8 @@ def render(span: dict[str, Any], spans: list[dict[str, Any]], depth: int) -> str
 
 
 def order_failure(trace_id: str) -> str | None:
-    output = subprocess.run(["quartet", "trace", trace_id, "-o", "json"], capture_output=True, check=True).stdout
+    # The command fails until Jaeger has the trace, and then lists no spans.
+    output = subprocess.run(["quartet", "trace", trace_id, "-o", "json"], capture_output=True, check=False).stdout
     spans = json.loads(output)["spans"]
     ids = {span["span_id"] for span in spans}
     tree = "".join(render(span, spans, 0) for span in spans if span["parent_span_id"] not in ids)

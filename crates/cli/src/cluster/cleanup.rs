@@ -1,5 +1,6 @@
-//! Ensures that a temporary cluster stops however the command that started it ends.
+//! Ensures that the processes of a command, such as a temporary cluster, stop however it ends.
 
+use std::ffi::OsStr;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -27,17 +28,24 @@ pub(crate) fn interruption() -> anyhow::Result<impl Future<Output = ()>> {
     })
 }
 
-/// A process that runs `quartet down` if this one ends without calling [`Watchdog::dismiss`], as
-/// it does on SIGKILL. It waits on a pipe, which the kernel closes when this process ends.
+/// A shell that cleans up if this process ends without calling [`Watchdog::dismiss`], as it does on
+/// SIGKILL. It waits on a pipe, which the kernel closes when this process ends.
 pub(crate) struct Watchdog(Child);
 
 impl Watchdog {
+    /// Starts a watchdog that runs `quartet down`.
     pub(crate) fn start(cluster: &Cluster) -> anyhow::Result<Self> {
+        Self::with_script(r#"read -r line || exec "$0" down --data "$1""#, cluster.data.as_os_str())
+    }
+
+    /// Starts a watchdog whose `script` reads the pipe. It gets this executable as `$0`, and
+    /// `argument` as `$1`.
+    pub(crate) fn with_script(script: &str, argument: &OsStr) -> anyhow::Result<Self> {
         let own =
             std::env::current_exe().context("cannot determine the path of this executable")?;
         Command::new("/bin/sh")
-            .args(["-c", r#"read -r line || exec "$0" down --data "$1""#])
-            .args([&own, &cluster.data])
+            .args(["-c", script])
+            .args([own.as_os_str(), argument])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -48,11 +56,16 @@ impl Watchdog {
             .context("cannot start the watchdog process")
     }
 
-    pub(crate) fn dismiss(mut self) {
-        // These fail only if the watchdog has already exited.
-        if let Some(mut pipe) = self.0.stdin.take() {
-            let _ = pipe.write_all(b"\n");
+    /// Sends a line to the script.
+    pub(crate) fn send(&mut self, line: &str) {
+        if let Some(pipe) = &mut self.0.stdin {
+            // This fails only if the watchdog has already exited.
+            let _ = pipe.write_all(format!("{line}\n").as_bytes());
         }
+    }
+
+    pub(crate) fn dismiss(mut self) {
+        self.send("");
         let _ = self.0.wait();
     }
 }

@@ -21,6 +21,9 @@ pub(crate) async fn run(cluster: &Cluster, wipe: bool) -> anyhow::Result<()> {
         );
     }
     stop_all(cluster).await?;
+    // An unreadable record must not keep the other nodes running, so it is reported only here.
+    NodeRecord::load_all(cluster)
+        .context("a node may still be running; stop its process, and remove its record")?;
     if wipe {
         wipe_all(cluster)?;
     }
@@ -71,7 +74,7 @@ fn report(files: &NodeFiles, outcome: StopOutcome) {
 
 /// Returns the recorded nodes and all standard ones, because earlier releases wrote no records.
 fn known_nodes(cluster: &Cluster) -> Vec<NodeRecord> {
-    let mut nodes = NodeRecord::load_all(cluster);
+    let (mut nodes, _) = NodeRecord::load_readable(cluster);
     for standard in Node::all() {
         if nodes.iter().all(|node| node.name() != standard.name()) {
             nodes.push(NodeRecord::standard(cluster, standard));

@@ -7,7 +7,6 @@
 //! cluster's directory before it exits.
 
 use std::fs;
-use std::io::Write as _;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -22,6 +21,7 @@ use super::files::NodeFiles;
 use super::process::{self, Started};
 use super::record::NodeRecord;
 use crate::exit::ExitWith;
+use crate::output::say;
 
 const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -68,7 +68,7 @@ pub(crate) async fn run(files: &NodeFiles, owner: i32) -> anyhow::Result<()> {
     let exit_file = files.exit_status(pid);
     // An earlier run may have had the same process ID.
     let _ = fs::remove_file(&exit_file);
-    print_pid(pid);
+    say!("{}", pid.as_raw_nonzero());
 
     let status = tokio::select! {
         status = child.wait() => status,
@@ -81,11 +81,6 @@ pub(crate) async fn run(files: &NodeFiles, owner: i32) -> anyhow::Result<()> {
     let code = shell_code(status.with_context(|| format!("cannot wait for {}", files.name))?);
     process::replace(&exit_file, &format!("{code}\n"))?;
     Err(ExitWith(code).into())
-}
-
-/// Ignores a closed pipe, at which `say!` would exit and leave the node without a monitor.
-fn print_pid(pid: Pid) {
-    let _ = writeln!(std::io::stdout(), "{}", pid.as_raw_nonzero());
 }
 
 async fn wait_for_exit(owner: Pid) {

@@ -82,10 +82,16 @@ impl NodeRecord {
         Ok(Some(Self { files, ..record }))
     }
 
-    /// Returns the records of a cluster in startup order. An unreadable record is reported and left
-    /// out, so that it cannot keep `down` from stopping the other nodes.
-    pub(crate) fn load_all(cluster: &Cluster) -> Vec<Self> {
-        let Ok(entries) = fs::read_dir(cluster.data.join("run")) else { return Vec::new() };
+    /// Returns the records of a cluster in startup order. Fails if one is unreadable.
+    pub(crate) fn load_all(cluster: &Cluster) -> anyhow::Result<Vec<Self>> {
+        let (records, error) = Self::load_readable(cluster);
+        error.map_or(Ok(records), Err)
+    }
+
+    /// Returns the readable records in startup order, and the error of the first other one.
+    pub(crate) fn load_readable(cluster: &Cluster) -> (Vec<Self>, Option<anyhow::Error>) {
+        let Ok(entries) = fs::read_dir(cluster.data.join("run")) else { return (Vec::new(), None) };
+        let mut first_error = None;
         let mut records = Vec::new();
         for entry in entries.flatten() {
             let file_name = entry.file_name();
@@ -94,18 +100,21 @@ impl NodeRecord {
             match Self::load(NodeFiles::new(&cluster.data, name)) {
                 Ok(Some(record)) => records.push(record),
                 Ok(None) => {}
-                Err(error) => crate::output::note!("warning: {error:#}"),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
         records.sort_erased_by_key(|record| (record.service, record.name().to_owned()));
-        records
+        (records, first_error)
     }
 
     /// Returns the record of the node that the user has named.
     pub(crate) fn find(cluster: &Cluster, name: &str) -> anyhow::Result<Self> {
-        let records = Self::load_all(cluster);
+        let (records, error) = Self::load_readable(cluster);
         if let Some(record) = records.iter().find(|record| record.name() == name) {
             return Ok(record.clone());
+        }
+        if let Some(error) = error {
+            return Err(error);
         }
         let directory = cluster.data.display();
         if records.is_empty() {

@@ -16,7 +16,7 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Lists the processes that `up` has started in this directory. For a cluster on the standard
 /// ports, it also lists any other process of a node's service that responds on that node's port.
 pub(crate) async fn run(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
-    let mut nodes = NodeRecord::load_all(cluster);
+    let mut nodes = NodeRecord::load_all(cluster)?;
     if nodes.iter().all(|node| node.origin == Origin::Flags) {
         nodes = Node::all().map(|node| NodeRecord::standard(cluster, node)).collect();
     }

@@ -1,21 +1,22 @@
 //! `quartet consumer-group`: shows Kafka's consumer groups and resets their offsets.
 
-use api::broker::ConsumerGroup;
+use api::broker::{ConsumerGroup, ConsumerGroupList};
 use clap::Subcommand;
-use client::request::Request;
 
-use super::Session;
+use super::{IncompleteArgs, Session};
 use crate::output::{Listing, count, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConsumerGroupCommand {
     /// List consumer groups with their lag.
-    Ls,
+    Ls(IncompleteArgs),
     /// Show a group's offsets, lag and members.
     Show {
         /// Group ID.
         group: Segment,
+        #[command(flatten)]
+        incomplete: IncompleteArgs,
     },
     /// Set a group's offsets in one topic. The group must have no members.
     Reset {
@@ -38,20 +39,16 @@ pub(crate) enum ConsumerGroupCommand {
 pub(crate) async fn run(session: &Session, command: ConsumerGroupCommand) -> anyhow::Result<()> {
     let broker = session.broker()?;
     match command {
-        ConsumerGroupCommand::Ls => {
-            let Some(list) = session.call(broker.consumer_groups()).await? else { return Ok(()) };
-            Listing::of(&list.groups)
-                .column("GROUP", |group| &group.name)
-                .column("STATE", |group| &group.state)
-                .column("MEMBERS", |group| group.members.len())
-                .column("LAG", |group| group.lag)
-                .column("PROTOCOL", |group| group.protocol.as_deref().unwrap_or("classic"))
-                .print();
-            Ok(())
+        ConsumerGroupCommand::Ls(incomplete) => {
+            let list = session.show(broker.consumer_groups(), print_list).await?;
+            list.groups.iter().try_for_each(|group| check_lag(group, incomplete))
         }
-        ConsumerGroupCommand::Show { group } => show(session, broker.consumer_group(&group)).await,
+        ConsumerGroupCommand::Show { group, incomplete } => {
+            check_lag(&session.show(broker.consumer_group(&group), print_group).await?, incomplete)
+        }
         ConsumerGroupCommand::Reset { group, topic, to } => {
-            show(session, broker.reset_consumer_group(&group, &topic, &to)).await
+            let request = broker.reset_consumer_group(&group, &topic, &to);
+            session.show(request, print_group).await.map(drop)
         }
         ConsumerGroupCommand::Rm { group } => {
             let done = format!("deleted consumer group {group}");
@@ -60,8 +57,27 @@ pub(crate) async fn run(session: &Session, command: ConsumerGroupCommand) -> any
     }
 }
 
-async fn show(session: &Session, request: Request<ConsumerGroup>) -> anyhow::Result<()> {
-    let Some(group) = session.call(request).await? else { return Ok(()) };
+/// Fails if the lag of the group leaves out a partition.
+fn check_lag(group: &ConsumerGroup, incomplete: IncompleteArgs) -> anyhow::Result<()> {
+    let unknown = group.offsets.iter().filter(|offset| offset.lag.is_none()).count() as u64;
+    if unknown == 0 {
+        return Ok(());
+    }
+    let partitions = count(unknown, "unavailable partition");
+    incomplete.accept(format!("the lag of consumer group {} omits {partitions}", group.name))
+}
+
+fn print_list(list: &ConsumerGroupList) {
+    Listing::of(&list.groups)
+        .column("GROUP", |group| &group.name)
+        .column("STATE", |group| &group.state)
+        .column("MEMBERS", |group| group.members.len())
+        .column("LAG", |group| group.lag)
+        .column("PROTOCOL", |group| group.protocol.as_deref().unwrap_or("classic"))
+        .print();
+}
+
+fn print_group(group: &ConsumerGroup) {
     let known = |number: Option<u64>| match number {
         Some(number) => number.to_string(),
         None => "down".to_owned(),
@@ -82,5 +98,4 @@ async fn show(session: &Session, request: Request<ConsumerGroup>) -> anyhow::Res
             .column("PARTITIONS", |member| member.partitions.join(", "))
             .print();
     }
-    Ok(())
 }

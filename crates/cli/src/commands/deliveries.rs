@@ -1,5 +1,6 @@
 //! Receives and settles (ack, nack, extend) messages, for both queues and subscriptions.
 
+use anyhow::{Context as _, ensure};
 use api::broker::{AckOutcome, Delivery, ExtendRequest, NackRequest, Settled};
 use client::broker::Source;
 use client::request::Request;
@@ -9,6 +10,7 @@ use super::input::seconds;
 use super::{Session, long_poll_timeout};
 use crate::http;
 use crate::output::{Listing, count};
+use crate::stdout;
 
 /// Flags of `sub pull` and `queue receive`.
 #[derive(Debug, clap::Args)]
@@ -73,9 +75,11 @@ pub(crate) async fn receive(
         show(&received.messages);
     }
     if args.ack && !received.messages.is_empty() {
+        stdout::ensure_written().context("the messages were not acknowledged")?;
         let ack_ids = received.messages.into_iter().map(|message| message.ack_id).collect();
         let settled = http::fetch(broker.ack(source, ack_ids)).await?;
         report(&settled, "acknowledged");
+        ensure_accepted(&settled)?;
     }
     Ok(())
 }
@@ -143,13 +147,14 @@ pub(crate) async fn extend(
 }
 
 async fn settle(session: &Session, request: Request<Settled>, verb: &str) -> anyhow::Result<()> {
-    let Some(settled) = session.call(request).await? else { return Ok(()) };
-    report(&settled, verb);
-    if settled.results.iter().any(|result| result.result != AckOutcome::Ok) {
-        anyhow::bail!(
-            "some ack IDs were not accepted; messages with an expired delivery are redelivered"
-        );
-    }
+    ensure_accepted(&session.show(request, |settled| report(settled, verb)).await?)
+}
+
+fn ensure_accepted(settled: &Settled) -> anyhow::Result<()> {
+    ensure!(
+        settled.results.iter().all(|result| result.result == AckOutcome::Ok),
+        "some ack IDs were not accepted; messages with an expired delivery are redelivered"
+    );
     Ok(())
 }
 

@@ -33,7 +33,9 @@ pub(crate) mod wait;
 mod copy_wait;
 mod deliveries;
 mod download;
+mod incomplete;
 mod input;
+mod pages;
 mod retry;
 mod settings;
 
@@ -47,6 +49,7 @@ use client::replica::{Replica, ReplicaRequests};
 use client::request::{Request, Response};
 use serde::de::DeserializeOwned;
 
+use self::incomplete::IncompleteArgs;
 use self::input::{content_type, json_argument, pair, payload};
 use crate::cluster::{Cluster, Node, Service};
 use crate::endpoints::Endpoints;
@@ -116,6 +119,19 @@ impl Session {
         request: Request<T>,
     ) -> anyhow::Result<Option<T>> {
         self.render(&http::send(request).await?)
+    }
+
+    /// Sends a request, and prints its response: with `print`, or as JSON. Returns the response in
+    /// both formats, so that the caller can check the outcome.
+    pub(crate) async fn show<T: DeserializeOwned>(
+        &self,
+        request: Request<T>,
+        print: impl FnOnce(&T),
+    ) -> anyhow::Result<T> {
+        let response = http::send(request).await?;
+        let Some(parsed) = self.render(&response)? else { return http::parse(&response) };
+        print(&parsed);
+        Ok(parsed)
     }
 
     /// With `--output json`, prints the response and returns `None`. Otherwise returns the parsed

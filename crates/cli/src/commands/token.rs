@@ -209,6 +209,10 @@ pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {
                 add(&path, entry.clone(), &token)?;
             }
             say!("{token}");
+            if let Err(error) = crate::stdout::ensure_written() {
+                remove_hashes(&file, &[token_secret::hash(&token)])?;
+                return Err(error.context("the token was not created"));
+            }
             let path = file.label();
             note!(
                 "added its hash to {path}; store the token now, because it cannot be shown again"
@@ -241,15 +245,20 @@ fn add(path: &Path, entry: TokenEntry, token: &str) -> anyhow::Result<()> {
 
 fn remove(file: &File, name: &str, selection: &Selection) -> anyhow::Result<()> {
     let hashes = selection.hashes(&file.merged()?, name)?;
-    for path in file.paths()? {
-        let _lock = atomic_file::lock(&path);
-        let text = token_text::remove(&atomic_file::read(&path)?, &hashes)?;
-        atomic_file::write(&path, &text, atomic_file::PRIVATE)?;
-    }
+    remove_hashes(file, &hashes)?;
     note!("removed {} named `{name}` from {}", count(hashes.len() as u64, "token"), file.label());
     file.note_distribution();
     if file.merged()?.tokens.is_empty() {
         note!("warning: no token is left, and authentication stays on; run `quartet token new`");
+    }
+    Ok(())
+}
+
+fn remove_hashes(file: &File, hashes: &[String]) -> anyhow::Result<()> {
+    for path in file.paths()? {
+        let _lock = atomic_file::lock(&path);
+        let text = token_text::remove(&atomic_file::read(&path)?, hashes)?;
+        atomic_file::write(&path, &text, atomic_file::PRIVATE)?;
     }
     Ok(())
 }
@@ -275,11 +284,16 @@ fn append(path: &Path, text: &str) -> anyhow::Result<()> {
     let mut open = OpenOptions::new();
     let file = open.create(true).append(true).mode(0o600).open(path);
     let mut file = file.with_context(|| format!("cannot write {}", path.display()))?;
-    let separator = if file.metadata()?.len() == 0 { "" } else { "\n" };
+    let length = file.metadata()?.len();
+    let separator = if length == 0 { "" } else { "\n" };
     // A single write, so that a service that reloads the file never sees a partial entry.
-    file.write_all(format!("{separator}{text}").as_bytes())?;
-    file.sync_all()?;
-    Ok(())
+    let written = file.write_all(format!("{separator}{text}").as_bytes());
+    if written.is_err() {
+        // On a full disk, a part of the entry would make the whole file invalid.
+        file.set_len(length)?;
+    }
+    let synced = written.and_then(|()| file.sync_all());
+    synced.with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn read(path: &Path) -> anyhow::Result<TokenFile> {

@@ -12,7 +12,7 @@ use erased::SortErased as _;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{Session, or_dash};
+use super::{IncompleteArgs, Session, or_dash};
 use crate::cluster::Service;
 use crate::http::fetch;
 use crate::output::{self, Listing, Output, Table, say};
@@ -28,6 +28,8 @@ pub(crate) struct TopArgs {
     /// Print the rates over one interval and exit. This is the default if stdout is not a terminal.
     #[arg(long)]
     once: bool,
+    #[command(flatten)]
+    incomplete: IncompleteArgs,
 }
 
 /// Monotonic counters or their rates, by a key such as `topic/NAME`.
@@ -49,14 +51,15 @@ pub(crate) async fn run(session: &Session, args: TopArgs) -> anyhow::Result<()> 
         let now = Sample::take(session).await?;
         let rates = rates(&before, &now);
         if session.output == Output::Json {
-            return session.output.json(&now.json(&rates));
+            session.output.json(&now.json(&rates))?;
+        } else {
+            if !once {
+                output::clear_screen();
+            }
+            now.show(&rates);
         }
-        if !once {
-            output::clear_screen();
-        }
-        now.show(&rates);
         if once {
-            return Ok(());
+            return now.check_complete(args.incomplete);
         }
         before = now;
     }
@@ -79,6 +82,17 @@ impl Sample {
             queues: queues.ok(),
             topics: topics.ok(),
         })
+    }
+
+    /// Fails if the cluster has brokers, but their lists could not be read.
+    fn check_complete(&self, incomplete: IncompleteArgs) -> anyhow::Result<()> {
+        let has_broker = self.upstreams.upstreams.iter().any(|upstream| {
+            upstream.service == Service::Broker.name() && !upstream.endpoints.is_empty()
+        });
+        if has_broker && (self.queues.is_none() || self.topics.is_none()) {
+            incomplete.accept("cannot read the queues and topics of the broker")?;
+        }
+        Ok(())
     }
 
     fn counts(&self) -> Counts {

@@ -38,28 +38,26 @@ pub(crate) async fn run(session: &Session, args: &TraceArgs) -> anyhow::Result<(
         Ok(response) => spans(&serde_json::from_slice(&response.body)?),
         Err(_) => Vec::new(),
     };
-    if session.output == Output::Json {
-        return session.output.json(&json!({
+    match session.output {
+        Output::Json => session.output.json(&json!({
             "trace_id": id,
             "url": link,
             "spans": spans.iter().map(Span::json).collect::<Vec<_>>(),
-        }));
+        }))?,
+        Output::Table if reply.is_ok() => say!("{link}\n\n{}", tree(&spans)),
+        Output::Table => say!("{link}"),
     }
-    say!("{link}");
     match reply {
+        Ok(_) => Ok(()),
         Err(error) if error.status.is_none() => {
-            crate::output::note!(
-                "cannot reach Jaeger at {jaeger}; start it, or pass its URL with --jaeger"
-            )
+            bail!("cannot reach Jaeger at {jaeger}; start it, or pass its URL with --jaeger")
         }
-        Err(_) => crate::output::note!(
+        Err(_) => bail!(
             "Jaeger at {jaeger} did not return this trace; services export spans every few \
              seconds, and only if OTEL_EXPORTER_OTLP_ENDPOINT or telemetry.otlp_endpoint is set. \
              An empty poll has no trace, and `quartet doctor` tests the exporters"
         ),
-        Ok(_) => say!("\n{}", tree(&spans)),
     }
-    Ok(())
 }
 
 #[derive(Debug)]

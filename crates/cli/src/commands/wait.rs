@@ -72,7 +72,7 @@ pub(crate) async fn run(http: &Http, args: WaitArgs, port_offset: u16) -> anyhow
 ///
 /// A node passes `/readyz` during an election, so each one must also serve a linearizable read.
 fn cluster_probes(http: &Http, cluster: &Cluster) -> anyhow::Result<Vec<Probe>> {
-    let mut nodes = NodeRecord::load_all(cluster);
+    let mut nodes = NodeRecord::load_all(cluster)?;
     nodes.retain(|node| process::running(&node.files).is_some_and(|pid| !process::is_paused(pid)));
     ensure!(
         !nodes.is_empty(),

@@ -127,7 +127,6 @@ pub(crate) async fn run(args: DemoArgs, port_offset: u16) -> anyhow::Result<()> 
         }
         () = interruption => Err(anyhow!("interrupted")),
     };
-    // Stops the cluster before the report, because printing to a closed stdout ends the process.
     let keep = args.keep && outcome.is_ok();
     if !keep {
         down::stop_all(&cluster).await?;

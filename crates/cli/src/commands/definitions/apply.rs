@@ -13,11 +13,12 @@ use serde_json::{Value, json};
 
 use super::diff::{self, Difference};
 use super::file::{Document, FileError};
+use super::omissions::Omissions;
 use super::order::{self, WriteOrder};
-use super::rabbitmq::{self, Import, Omissions};
+use super::rabbitmq::{self, Import};
 use super::{Definition, Kind};
 use crate::cluster::Service;
-use crate::commands::{Session, input};
+use crate::commands::{IncompleteArgs, Session, input};
 use crate::http::HttpError;
 use crate::output::{self, Output, count, note, say};
 
@@ -29,13 +30,15 @@ pub(crate) struct ApplyArgs {
     /// stdin.
     #[arg(long, short, value_name = "FILE")]
     file: PathBuf,
-    /// Check the file and show the differences, but change nothing.
+    /// Check the file and show the differences, but change nothing. It fails if the real run would.
     #[arg(long)]
     dry_run: bool,
     /// Virtual host of RabbitMQ's definitions, if their entries name none. Default: the one from
     /// which they were exported, or else /.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     vhost: Option<String>,
+    #[command(flatten)]
+    incomplete: IncompleteArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -66,13 +69,13 @@ pub(crate) async fn run(session: &Session, args: ApplyArgs) -> anyhow::Result<()
     let text = decode(&bytes).with_context(|| format!("cannot read {source}"))?;
     let invalid = |error| invalid_file(&source, vec![error]);
     let document = Document::parse(&text).map_err(invalid)?;
-    let (definitions, omissions) = if rabbitmq::is_definitions(&document) {
+    let (definitions, mut omissions) = if rabbitmq::is_definitions(&document) {
         let Import { definitions, omissions } =
             rabbitmq::import(document, args.vhost.as_deref()).map_err(invalid)?;
-        (definitions, Some(omissions))
+        (definitions, omissions)
     } else {
         ensure!(args.vhost.is_none(), "--vhost applies only to RabbitMQ's definitions");
-        (document.into_definitions().map_err(invalid)?, None)
+        (document.into_definitions().map_err(invalid)?, Omissions::default())
     };
     if definitions.is_empty() {
         note!("warning: {source} defines no resources");
@@ -87,6 +90,14 @@ pub(crate) async fn run(session: &Session, args: ApplyArgs) -> anyhow::Result<()
         return Err(invalid_file(&source, errors));
     }
     let changes: Vec<_> = definitions.iter().zip(&results).map(Change::new).collect();
+    for change in changes.iter().filter(|change| change.generates_secret) {
+        let reason =
+            "its webhook would get a random one, which the receiver does not know; set push.secret";
+        omissions.add("secret of", change.definition.to_string(), reason);
+    }
+    if !args.dry_run {
+        omissions.check(args.incomplete)?;
+    }
     let writes: Vec<_> =
         changes.iter().filter(|change| change.action != Action::Unchanged).collect();
     for (done, change) in writes.iter().enumerate() {
@@ -105,7 +116,8 @@ pub(crate) async fn run(session: &Session, args: ApplyArgs) -> anyhow::Result<()
             change.print();
         }
     }
-    summarize(session.output, &changes, omissions.as_ref(), args.dry_run)
+    summarize(session.output, &changes, &omissions, args.dry_run)?;
+    if args.dry_run { omissions.check(args.incomplete) } else { Ok(()) }
 }
 
 /// Decodes UTF-8, or the UTF-16 with a byte order mark that a redirection in PowerShell writes.
@@ -251,14 +263,10 @@ impl<'a> Change<'a> {
 fn summarize(
     output: Output,
     changes: &[Change<'_>],
-    omissions: Option<&Omissions>,
+    omissions: &Omissions,
     dry_run: bool,
 ) -> anyhow::Result<()> {
-    let mut document = json!({ "dry_run": dry_run, "resources": changes });
-    if let Some(omissions) = omissions {
-        omissions.print();
-        document["not_imported"] = json!(omissions);
-    }
+    let document = json!({ "dry_run": dry_run, "resources": changes, "not_imported": omissions });
     let [created, updated, unchanged] = [Action::Create, Action::Update, Action::Unchanged]
         .map(|action| changes.iter().filter(|change| change.action == action).count());
     match output {

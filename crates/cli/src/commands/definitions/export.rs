@@ -11,19 +11,19 @@ use serde_json::{Map, Value, json};
 
 use super::{JSON_SETTINGS, Kind, diff};
 use crate::cluster::Service;
-use crate::commands::Session;
-use crate::commands::gateway::warn_rejected;
 use crate::commands::queue::has_extended_name;
 use crate::commands::settings::{except, only};
+use crate::commands::{IncompleteArgs, Session};
 use crate::http;
 use crate::output::{self, Output, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExportArgs {
-    /// Export only the resources of this service. Default: both, or only the broker's if the
-    /// endpoints are brokers.
+    /// Export only the resources of this service. Default: both.
     #[arg(long, value_name = "SERVICE", value_parser = ["broker", "gateway"])]
     only: Option<String>,
+    #[command(flatten)]
+    incomplete: IncompleteArgs,
 }
 
 /// The exported document.
@@ -37,9 +37,17 @@ pub(crate) async fn run(session: &Session, args: ExportArgs) -> anyhow::Result<(
         document.add_broker(session).await.context(failure("broker", "gateway"))?;
     }
     if args.only.is_none() && !session.endpoints.may_serve(Service::Gateway) {
-        note!("warning: routes and methods are not exported, because no endpoint is a gateway");
+        args.incomplete.accept(
+            "cannot export the routes, sites and methods, because no endpoint is a gateway (skip \
+             them with --only broker)",
+        )?;
     } else if is_wanted(Service::Gateway) {
-        document.add_gateway(session).await.context(failure("gateway", "broker"))?;
+        let rejected = document.add_gateway(session).await.context(failure("gateway", "broker"))?;
+        if !rejected.is_empty() {
+            let rejected = rejected.join("; ");
+            args.incomplete
+                .accept(format!("cannot export what the gateway rejects: {rejected}"))?;
+        }
     }
     match session.output {
         Output::Json => session.output.json(&document.0),
@@ -51,16 +59,30 @@ fn failure(service: &str, other: &str) -> String {
     format!("cannot export from the {service} (skip it with --only {other})")
 }
 
-/// Returns the items of a list as untyped JSON, which keeps the settings of a newer server.
-async fn list<T>(request: Request<T>, kind: &Kind) -> anyhow::Result<Vec<Value>> {
+/// A list of resources.
+#[derive(Default)]
+struct ResourceList {
+    /// Untyped JSON, which keeps the settings of a newer server.
+    items: Vec<Value>,
+    /// Describes each stored definition that the gateway ignores, and therefore does not list.
+    rejected: Vec<String>,
+}
+
+async fn list<T>(request: Request<T>, kind: &Kind) -> anyhow::Result<ResourceList> {
     let mut list = match http::send(request).await {
         // A gateway of an older release has no sites.
-        Err(error) if error.status == Some(404) && *kind == Kind::SITE => return Ok(Vec::new()),
+        Err(error) if error.status == Some(404) && *kind == Kind::SITE => {
+            return Ok(ResourceList::default());
+        }
         response => http::json_value(&response?)?,
     };
-    warn_rejected(&Deserialize::deserialize(&list["refused"]).unwrap_or_default());
+    let refused: BTreeMap<String, String> =
+        Deserialize::deserialize(&list["refused"]).unwrap_or_default();
+    let rejected =
+        refused.iter().map(|(name, reason)| format!("{} {name}: {reason}", kind.name)).collect();
     let items = list.get_mut(kind.section).and_then(Value::as_array_mut);
-    items.map(std::mem::take).context(http::UNEXPECTED_RESPONSE)
+    let items = items.map(std::mem::take).context(http::UNEXPECTED_RESPONSE)?;
+    Ok(ResourceList { items, rejected })
 }
 
 async fn storage_limits(broker: &BrokerRequests) -> anyhow::Result<StorageLimitList> {
@@ -117,7 +139,7 @@ impl Document {
             }
         };
         let mut queue_names = BTreeSet::new();
-        for queue in list(broker.queues(), &Kind::QUEUE).await? {
+        for queue in list(broker.queues(), &Kind::QUEUE).await?.items {
             let name = name_of(&queue);
             // The services create their internal queues themselves, and an exclusive queue exists
             // only as long as its connection.
@@ -133,7 +155,7 @@ impl Document {
         for limit in &limits.storage_limits {
             self.add(&Kind::STORAGE_LIMIT, &[&limit.prefix], json!({ "bytes": limit.bytes }));
         }
-        for topic in list(broker.topics(), &Kind::TOPIC).await? {
+        for topic in list(broker.topics(), &Kind::TOPIC).await?.items {
             let name = name_of(&topic);
             let mut settings = portable(only(topic.clone(), crate::commands::topic::PUT_FIELDS));
             // With a default retention, an omitted `retention` would not mean unlimited.
@@ -144,7 +166,7 @@ impl Document {
             if topic["subscriptions"] == json!([]) {
                 continue;
             }
-            for view in list(broker.subscriptions(name), &Kind::SUBSCRIPTION).await? {
+            for view in list(broker.subscriptions(name), &Kind::SUBSCRIPTION).await?.items {
                 let mut settings = view["config"].clone();
                 if view["forward"].is_object() {
                     settings["forward"] = view["forward"].clone();
@@ -205,10 +227,11 @@ impl Document {
     }
 
     /// Omits built-in methods and the routes of the gateway's routes file, which no client can write.
-    async fn add_gateway(&mut self, session: &Session) -> anyhow::Result<()> {
+    /// Returns the stored definitions that the gateway rejects.
+    async fn add_gateway(&mut self, session: &Session) -> anyhow::Result<Vec<String>> {
         let gateway = session.gateway()?;
         let routes = list(gateway.route_definitions(), &Kind::ROUTE).await?;
-        for route in routes.iter().filter(|route| route["source"] != "file") {
+        for route in routes.items.iter().filter(|route| route["source"] != "file") {
             if route["auth"]["basic"].is_object() {
                 let name = name_of(route);
                 note!(
@@ -218,16 +241,16 @@ impl Document {
             self.add(&Kind::ROUTE, &[name_of(route)], except(route.clone(), &["name", "source"]));
         }
         let sites = list(gateway.sites(), &Kind::SITE).await?;
-        for site in sites.iter().filter(|site| site["source"] != "file") {
+        for site in sites.items.iter().filter(|site| site["source"] != "file") {
             let settings = except(site.clone(), &["host", "source", "certificate_status"]);
             self.add(&Kind::SITE, &[site["host"].as_str().unwrap_or_default()], settings);
         }
         let methods = list(gateway.methods(), &Kind::METHOD).await?;
-        for method in methods.iter().filter(|method| method["built_in"] != true) {
+        for method in methods.items.iter().filter(|method| method["built_in"] != true) {
             let settings = except(method.clone(), &["name", "built_in"]);
             self.add(&Kind::METHOD, &[name_of(method)], settings);
         }
-        Ok(())
+        Ok([routes.rejected, sites.rejected, methods.rejected].concat())
     }
 
     fn add(&mut self, kind: &Kind, names: &[&str], mut settings: Value) {

@@ -2,12 +2,15 @@
 //!
 //! **Invariant:** `apply` writes nothing until the broker and the gateway have accepted the plan of
 //! the whole file, so the CLI duplicates none of their validation.
+//!
+//! **Invariant:** neither command leaves anything out unless the user has accepted that.
 
 pub(crate) mod apply;
 pub(crate) mod export;
 
 mod diff;
 mod file;
+mod omissions;
 mod order;
 mod rabbitmq;
 

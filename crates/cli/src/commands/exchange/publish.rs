@@ -36,9 +36,12 @@ pub(crate) struct PublishArgs {
     /// Idempotency key: a retry with the same key stores no duplicate.
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
-    /// Fail, and store nothing, if a message matches no binding.
-    #[arg(long)]
+    /// Fail, and store nothing, if a message matches no binding. This is the default.
+    #[arg(long, conflicts_with = "allow_incomplete")]
     mandatory: bool,
+    /// Drop the messages that match no binding, and store the others.
+    #[arg(long)]
+    allow_incomplete: bool,
     /// Show the destinations, but store nothing.
     #[arg(long)]
     dry_run: bool,
@@ -60,7 +63,7 @@ pub(super) async fn run(session: &Session, args: PublishArgs) -> anyhow::Result<
     };
     let key = args.key.unwrap_or_default();
     let request = session.broker()?.publish_to_exchange(&args.exchange, &key, payload, &options);
-    let request = request.mandatory(args.mandatory).dry_run(args.dry_run);
+    let request = request.mandatory(args.mandatory || !args.allow_incomplete).dry_run(args.dry_run);
     if let Some(routing) = session.call(request).await? {
         print(&routing, if args.dry_run { "would publish" } else { "published" });
     }

@@ -58,7 +58,7 @@ pub(crate) enum RouteCommand {
 }
 
 /// Warns about definitions in the coordinator that the gateway has rejected.
-pub(super) fn warn_rejected(rejected: &BTreeMap<String, String>) {
+fn warn_rejected(rejected: &BTreeMap<String, String>) {
     for (name, reason) in rejected {
         note!("warning: the gateway ignores the stored definition of {name}: {reason}");
     }

@@ -9,9 +9,9 @@ use tokio::process::Command;
 
 use super::subscriber::Subscriber;
 use super::{SERVICE_ERROR, SERVICE_ERROR_CODE};
-use crate::commands::{Session, pair, payload};
+use crate::commands::{IncompleteArgs, Session, pair, payload};
 use crate::http;
-use crate::output::note;
+use crate::output::{count, note};
 use crate::url::Segment;
 
 #[derive(Debug, clap::Args)]
@@ -30,6 +30,8 @@ pub(crate) struct ReplyArgs {
     /// Exit after this many requests.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max: Option<u32>,
+    #[command(flatten)]
+    incomplete: IncompleteArgs,
     /// Command to run for each request. It gets the body on stdin and the subject in LIVE_SUBJECT,
     /// and its output is the reply. If it fails, the reply has the header Nats-Service-Error.
     #[arg(last = true)]
@@ -41,6 +43,7 @@ pub(super) async fn run(session: &Session, args: ReplyArgs) -> anyhow::Result<()
     let broker = session.broker()?;
     let mut subscriber =
         Subscriber::open(session, &args.pattern, Some(&args.group), args.max).await?;
+    let mut unanswered = 0;
     while let Some(request) = subscriber.print_next().await? {
         if request.reply.is_none() {
             note!("warning: the message on {} has no reply subject", request.subject);
@@ -54,9 +57,13 @@ pub(super) async fn run(session: &Session, args: ReplyArgs) -> anyhow::Result<()
         // One requester must not be able to stop the responder for all others.
         if let Err(error) = http::send(broker.live_reply(&request, reply)).await {
             note!("warning: cannot reply to the request on {}: {error}", request.subject);
+            unanswered += 1;
         }
     }
-    Ok(())
+    if unanswered > 0 {
+        args.incomplete.accept(format!("cannot reply to {}", count(unanswered, "request")))?;
+    }
+    subscriber.finish(args.incomplete)
 }
 
 /// Runs the command for one request, and returns the reply.

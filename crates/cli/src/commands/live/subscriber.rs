@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use client::broker::{LiveMessage, LiveStream};
 
 use super::as_text;
-use crate::commands::Session;
+use crate::commands::{IncompleteArgs, Session};
 use crate::http::HttpError;
 use crate::output::{self, Output, note, say};
 use crate::url::Segment;
@@ -22,13 +22,15 @@ pub(crate) struct SubscribeArgs {
     /// Exit after this many messages.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max: Option<u32>,
+    #[command(flatten)]
+    incomplete: IncompleteArgs,
 }
 
 pub(super) async fn run(session: &Session, args: &SubscribeArgs) -> anyhow::Result<()> {
     let group = args.group.as_deref();
     let mut subscriber = Subscriber::open(session, &args.pattern, group, args.max).await?;
     while subscriber.print_next().await?.is_some() {}
-    Ok(())
+    subscriber.finish(args.incomplete)
 }
 
 /// A subscription that prints each message that it receives.
@@ -37,6 +39,7 @@ pub(super) struct Subscriber {
     output: Output,
     /// The number of messages that are still wanted. `None` is unlimited.
     remaining: Option<u32>,
+    has_missed_messages: bool,
 }
 
 impl Subscriber {
@@ -50,7 +53,7 @@ impl Subscriber {
         let events = session.broker()?.live_subscribe(pattern, group, max).open().await;
         let stream = LiveStream::new(events.map_err(HttpError::from)?);
         note!("subscribed to {pattern}");
-        Ok(Self { stream, output: session.output, remaining: max })
+        Ok(Self { stream, output: session.output, remaining: max, has_missed_messages: false })
     }
 
     /// Waits for the next message and prints it. Returns `None` after the last wanted message.
@@ -62,6 +65,7 @@ impl Subscriber {
             match self.stream.next_with_json().await {
                 Err(error) if error.known_code() == Some(Code::LimitReached) => {
                     note!("warning: {}", error.detail);
+                    self.has_missed_messages = true;
                 }
                 result => break result.context("the subscription failed")?,
             }
@@ -72,6 +76,14 @@ impl Subscriber {
             Output::Table => output::event(&line(&message)),
         }
         Ok(Some(message))
+    }
+
+    /// Fails if the broker has dropped messages of this subscription.
+    pub(super) fn finish(self, incomplete: IncompleteArgs) -> anyhow::Result<()> {
+        if self.has_missed_messages {
+            incomplete.accept("the subscription has missed messages")?;
+        }
+        Ok(())
     }
 }
 

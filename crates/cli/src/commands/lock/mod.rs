@@ -1,6 +1,7 @@
 //! `quartet lock`: distributed locks in the coordinator.
 
 mod exec;
+mod process_tree;
 
 use std::ffi::OsString;
 
@@ -8,6 +9,7 @@ use anyhow::{Context as _, bail};
 use api::coordinator::{LeaseId, Lock, LockPlace, LockRequest, LockState};
 use clap::Subcommand;
 
+pub(crate) use self::exec::{CleanupArgs, clean_up};
 use super::{Session, long_poll_timeout};
 use crate::output::{Table, say};
 use crate::url::Segment;
@@ -42,7 +44,8 @@ struct LockOptions {
     #[arg(long)]
     owner: Option<String>,
     /// Command to run while the lock is held and renewed. It gets LOCK_NAME, LOCK_LEASE and
-    /// LOCK_FENCING_TOKEN in its environment, and is stopped if the lock is lost.
+    /// LOCK_FENCING_TOKEN in its environment, and is stopped with its children if the lock is lost
+    /// or this program is killed.
     #[arg(last = true)]
     command: Vec<OsString>,
 }

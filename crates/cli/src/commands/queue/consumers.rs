@@ -1,12 +1,12 @@
 //! `quartet queue stream` and `quartet queue consumers`.
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use client::broker::{DeliveryStream, Source, StreamOptions};
 
 use crate::commands::input::seconds;
 use crate::commands::{Session, deliveries, flag_list, or_dash};
 use crate::http::{self, HttpError};
-use crate::output::{self, Listing, Output, say};
+use crate::output::{self, Listing, Output, count, say};
 use crate::url::Segment;
 
 #[derive(Debug, clap::Args)]
@@ -49,6 +49,7 @@ pub(super) async fn stream(session: &Session, args: StreamArgs) -> anyhow::Resul
     let broker = session.broker()?;
     let events = broker.stream_queue(&args.queue, &options).open().await;
     let mut stream = DeliveryStream::new(events.map_err(HttpError::from)?);
+    let mut unacknowledged = 0;
     for _ in 0..args.max.unwrap_or(u64::MAX) {
         let Some(message) = stream.next().await.context("the message stream failed")? else {
             let reason = stream.end_reason().unwrap_or_default();
@@ -62,9 +63,12 @@ pub(super) async fn stream(session: &Session, args: StreamArgs) -> anyhow::Resul
         }
         if args.ack {
             let request = broker.ack(Source::Queue(&args.queue), vec![message.ack_id]);
-            deliveries::report_failures(&http::fetch(request).await?);
+            let settled = http::fetch(request).await?;
+            deliveries::report_failures(&settled);
+            unacknowledged += u64::from(settled.ok == 0);
         }
     }
+    ensure!(unacknowledged == 0, "cannot acknowledge {}", count(unacknowledged, "message"));
     Ok(())
 }
 

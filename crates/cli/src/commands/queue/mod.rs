@@ -8,7 +8,7 @@ mod request_reply;
 use std::convert::Infallible;
 
 use api::broker::latest::{QueueList, QueueView};
-use api::broker::{Peeked, RedriveRequest};
+use api::broker::{Peeked, RedriveRequest, Redriven};
 use clap::Subcommand;
 use client::broker::{SendOptions, Source};
 use client::request::{Request, Response};
@@ -19,7 +19,7 @@ use self::redrives::RedrivesCommand;
 use self::request_reply::{ReplyArgs, RequestArgs};
 use super::broker::print_placement;
 use super::deliveries::{self, ExtendArgs, NackArgs, ReceiveArgs};
-use super::{Session, exchange, input, or_dash};
+use super::{IncompleteArgs, Session, exchange, input, or_dash};
 use crate::http;
 use crate::output::{self, Listing, count, say};
 use crate::url::Segment;
@@ -123,6 +123,8 @@ pub(crate) enum QueueCommand {
         /// Maximum number of messages to move, 1 to 10000. Default: 1000.
         #[arg(long, value_name = "N")]
         max: Option<u32>,
+        #[command(flatten)]
+        incomplete: IncompleteArgs,
     },
     /// Manage redrive tasks, which move dead letters in the background.
     #[command(subcommand)]
@@ -219,19 +221,30 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
             }
             Ok(())
         }
-        QueueCommand::Redrive { queue, to, max } => {
-            let redriven =
-                session.call(broker.redrive(&queue, &RedriveRequest { to, max })).await?;
-            if let Some(redriven) = redriven {
-                say!("moved {}, skipped {}", count(redriven.moved, "message"), redriven.left);
-            }
-            Ok(())
+        QueueCommand::Redrive { queue, to, max, incomplete } => {
+            redrive(session, broker.redrive(&queue, &RedriveRequest { to, max }), incomplete).await
         }
         QueueCommand::Redrives(command) => redrives::run(session, command).await,
         QueueCommand::Rm { queue } => {
             session.execute(broker.queue(&queue).delete(), &format!("deleted queue {queue}")).await
         }
     }
+}
+
+async fn redrive(
+    session: &Session,
+    request: Request<Redriven>,
+    incomplete: IncompleteArgs,
+) -> anyhow::Result<()> {
+    let print = |redriven: &Redriven| {
+        say!("moved {}, skipped {}", count(redriven.moved, "message"), redriven.left);
+    };
+    let Redriven { left, reason, .. } = session.show(request, print).await?;
+    if left == 0 {
+        return Ok(());
+    }
+    let reason = reason.as_deref().unwrap_or("the destination is missing or full");
+    incomplete.accept(format!("cannot move {}: {reason}", count(left, "message")))
 }
 
 async fn send(session: &Session, args: SendArgs) -> anyhow::Result<()> {

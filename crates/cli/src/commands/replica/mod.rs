@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use api::replica::{
-    ChangeKind, DemoteRequest, DigestResponse, KeyChange, KeyChangeEvent, MoveSlots, Position,
-    PromoteRequest, Promoted, SlotMove, Verification,
+    ChangeKind, DemoteRequest, DigestResponse, KeyChange, KeyChangeEvent, MoveSlots, MovingSlots,
+    Position, PromoteRequest, Promoted, SlotMove, Verification,
 };
 use clap::Subcommand;
 use client::http::Events;
@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::elements::item_text;
 use super::copy_wait::{WaitArgs, WaitLimit, copies_in, print_copies};
+use super::pages::Pages;
 use super::{Session, or_dash};
 use crate::http::{self, HttpError};
 use crate::output::{Listing, Output, Table, say};
@@ -97,7 +98,8 @@ pub(crate) enum ReplicaCommand {
     },
     /// Copy the keys of a running Redis with their TTLs, and verify the copy.
     ///
-    /// Prints each key that it cannot copy, and then exits with 1. It never writes to the source.
+    /// Prints each key that it cannot copy, and then exits with 1. If the replica has keys that the
+    /// source lacks, it prints them and changes nothing. It never writes to the source.
     /// A large collection or a stream appears under its name only once it is complete.
     ImportRedis(import_redis::ImportArgs),
     /// Make a node the primary.
@@ -329,17 +331,15 @@ struct DiscardedPage {
 
 async fn discarded(session: &Session) -> anyhow::Result<()> {
     let mut table = Table::new(["POSITION", "CHANGE", "KEY", "VALUE"]);
+    let mut pages = Pages::new("items");
     let mut after = None;
     loop {
         let response = http::send(session.replica()?.discarded(after)).await?;
-        if session.render(&response)?.is_none() {
-            return Ok(());
-        }
+        pages.add(http::json_value(&response)?);
         let page: DiscardedPage = serde_json::from_slice(&response.reply().body)?;
         page.items.into_iter().flat_map(change_rows).for_each(|row| table.row(row));
         if page.next.is_none() {
-            table.print();
-            return Ok(());
+            return pages.print(session.output, &table);
         }
         after = page.next;
     }
@@ -374,20 +374,16 @@ async fn slots(session: &Session, key: Option<String>) -> anyhow::Result<()> {
 }
 
 async fn migrate(session: &Session, request: &MoveSlots, wait: WaitArgs) -> anyhow::Result<()> {
-    start_migration(session, request).await?;
+    let print = |response: &MovingSlots| {
+        if response.moves.is_empty() {
+            say!("no slots need to move");
+        } else {
+            print_moves(response.moves.clone());
+        }
+    };
+    let response = session.show(session.replica()?.move_slots(request), print).await?;
     let Some(limit) = wait.limit() else { return Ok(()) };
-    Box::pin(wait::migrated(session, limit)).await
-}
-
-async fn start_migration(session: &Session, request: &MoveSlots) -> anyhow::Result<()> {
-    let request = session.replica()?.move_slots(request);
-    let Some(response) = session.call(request).await? else { return Ok(()) };
-    if response.moves.is_empty() {
-        say!("no slots need to move")
-    } else {
-        print_moves(response.moves)
-    }
-    Ok(())
+    Box::pin(wait::migrated(session, limit, &response.moves)).await
 }
 
 fn print_moves(moves: Vec<SlotMove>) {

@@ -149,10 +149,12 @@ async fn rotate(session: &Session, args: RotateArgs) -> anyhow::Result<()> {
 }
 
 async fn test(session: &Session, request: Request<PushTested>) -> anyhow::Result<()> {
-    let Some(tested) = session.call(request).await? else { return Ok(()) };
-    let PushTested { delivered, status, detail } = tested;
-    let status = status.map_or_else(|| "no response".to_owned(), |status| status.to_string());
-    say!("delivered: {delivered} ({status}) {detail}");
+    let print = |PushTested { delivered, status, detail }: &PushTested| {
+        let status = status.map_or_else(|| "no response".to_owned(), |status| status.to_string());
+        say!("delivered: {delivered} ({status}) {detail}");
+    };
+    let tested = session.show(request, print).await?;
+    anyhow::ensure!(tested.delivered, "the webhook did not accept the test request");
     Ok(())
 }
 

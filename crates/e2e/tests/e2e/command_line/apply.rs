@@ -74,11 +74,22 @@ fn export_is_applied_as_no_op_and_recreates_everything() {
     assert_eq!(cluster.apply(&restored, &[]), "0 created, 0 updated, 7 unchanged\n");
 
     let empty = start();
-    let stdin = File::open(empty.file(&exported)).unwrap();
-    let output = empty.command(&["apply", "-f", "-"]).stdin(stdin).output().unwrap();
+    let file = empty.file(&exported);
+    for flags in [&[][..], &["--dry-run"]] {
+        let error = empty.error(&[&["apply", "-f", &file], flags].concat());
+        assert!(error.contains("secret of subscription shop.orders/billing"), "{error}");
+    }
+    assert_eq!(empty.ok(&["export"]), "");
+    let stdin = File::open(file).unwrap();
+    let output =
+        empty.command(&["apply", "-f", "-", "--allow-incomplete"]).stdin(stdin).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("rotate-secret shop.orders billing"));
     assert_eq!(empty.ok(&["export"]), exported);
+
+    let broker = format!("--endpoint=127.0.0.1:{}", empty.port(7070));
+    assert!(empty.error(&["export", &broker]).contains("no endpoint is a gateway"));
+    assert!(empty.ok(&["export", &broker, "--only", "broker"]).contains("[queues.jobs]"));
 }
 
 #[test]

@@ -43,7 +43,8 @@ fn message_is_routed_and_streamed_through_gateway() {
 
     cluster.error(&["exchange", "rm", "a/b", "--if-unused"]);
     run(&[&["exchange", "unbind"], &binding[..]].concat());
-    assert_eq!(run(&publish)["unroutable"], 1);
+    assert_eq!(run(&[&publish[..], &["--allow-incomplete"]].concat())["unroutable"], 1);
+    cluster.error(&publish);
     cluster.error(&[&publish[..], &["--mandatory"]].concat());
 }
 
@@ -65,8 +66,14 @@ fn rabbitmq_export_is_imported_once_and_survives_export_and_apply() {
                               [[bindings.'amq.headers']]\ndestination_type = 'topic'\n\
                               destination = 't'\narguments = '{\"region\": null}'";
     let cluster = start_broker();
-    apply(&cluster, DEFINITIONS);
-    let again = apply(&cluster, DEFINITIONS);
+    let path = cluster.data().join("rabbitmq.json");
+    std::fs::write(&path, DEFINITIONS).unwrap();
+    let import = ["apply", "-f", path.to_str().unwrap(), "--allow-incomplete"];
+    let error = cluster.error(&import[..3]);
+    assert!(error.contains("queue clicks") && error.contains("nothing was changed"), "{error}");
+    assert_eq!(export(&cluster), "");
+    cluster.ok(&import);
+    let again = cluster.ok(&import);
     assert!(again.starts_with("0 created, 0 updated"), "{again}");
     apply(&cluster, FORWARDING);
 

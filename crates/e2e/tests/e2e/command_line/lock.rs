@@ -1,5 +1,6 @@
 //! `quartet lock NAME -- COMMAND`.
 
+use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, Stdio};
 
@@ -59,4 +60,33 @@ fn command_and_its_children_stop_when_lock_is_lost() {
     let output = holder.wait_with_output().unwrap();
     assert_eq!((output.status.code(), &*rest), (Some(1), ""));
     assert!(String::from_utf8(output.stderr).unwrap().contains("lost the lock job"));
+}
+
+#[test]
+fn command_and_its_descendants_end_with_killed_or_terminated_cli() {
+    /// Starts an orphan in another session, and a child without the environment.
+    const SCRIPT: &str = "(setsid sh -c 'sleep 60; echo orphan' &); \
+                          env -i /bin/sh -c 'echo ready; sleep 60; echo child'; echo command";
+    let cluster = Cluster::start(&["--only", "coordinator"]);
+    let terminal = || File::options().read(true).write(true).open("/dev/ptmx").unwrap().into();
+    for (number, (stdin, signal)) in
+        [(Stdio::null(), "-KILL"), (terminal(), "-KILL"), (terminal(), "-TERM")]
+            .into_iter()
+            .enumerate()
+    {
+        let mut command =
+            cluster.command(&["lock", &format!("job{number}"), "--", "sh", "-c", SCRIPT]);
+        let mut holder = command.stdin(stdin).stdout(Stdio::piped()).spawn().unwrap();
+        let mut stdout = BufReader::new(holder.stdout.take().unwrap());
+        let mut line = String::new();
+        stdout.read_line(&mut line).unwrap();
+        assert_eq!(line, "ready\n");
+        let pid = holder.id().to_string();
+        assert!(
+            std::process::Command::new("kill").args([signal, &pid]).status().unwrap().success()
+        );
+        // The pipe closes only when all descendants have exited.
+        assert_eq!(std::io::read_to_string(stdout).unwrap(), "", "case {number}");
+        assert!(!holder.wait().unwrap().success());
+    }
 }

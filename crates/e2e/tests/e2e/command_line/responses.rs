@@ -87,3 +87,38 @@ fn status_lists_foreign_process_only_as_node_of_its_service() {
     let names: Vec<_> = status.as_array().unwrap().iter().map(|row| &row["name"]).collect();
     assert_eq!(names, ["broker-1"], "{status}");
 }
+
+#[test]
+fn partial_result_fails_in_both_formats_unless_accepted() {
+    let late = json!({ "ok": 0, "results": [{ "ack_id": "1", "result": "late" }] });
+    let group = json!({ "name": "g", "state": "Empty", "strategy": "", "lag": 0, "members": [],
+        "offsets": [{ "topic": "t", "partition": 0, "committed": 1 }] });
+    let topic = json!({ "name": "t", "partitions": 1, "replicas": 1, "retention": {},
+        "compact_by_key": false, "created_at": "", "subscriptions": [], "messages": 0, "bytes": 0,
+        "partition_stats": [], "placement": [] });
+    let stayed = json!({ "moved": 0, "stayed": [{ "group": 1, "reason": "" }] });
+    for (line, body, message) in [
+        ("queue ack q 1", late, "not accepted"),
+        ("queue reply q 1 x", json!({ "result": "late" }), "not accepted"),
+        ("sub test t s", json!({ "delivered": false, "detail": "" }), "did not accept"),
+        ("queue redrive q", json!({ "moved": 1, "left": 2 }), "--allow-incomplete"),
+        ("queue request q x", json!({ "correlation_id": "c" }), "--allow-incomplete"),
+        ("consumer-group show g", group, "--allow-incomplete"),
+        ("topic ls", json!({ "topics": [topic] }), "--allow-incomplete"),
+        ("broker transfer --from b", stayed, "--allow-incomplete"),
+    ] {
+        let arguments: Vec<&str> = line.split(' ').collect();
+        let run_with = |flag| run(&[&arguments[..], &[flag]].concat(), &response(200, &body)).0;
+        for format in ["--output=table", "--output=json"] {
+            let output = run_with(format);
+            assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
+            assert!(
+                String::from_utf8_lossy(&output.stderr).contains(message),
+                "{line}: {output:?}"
+            );
+        }
+        if message == "--allow-incomplete" {
+            assert!(run_with(message).status.success(), "{line}");
+        }
+    }
+}

@@ -1,17 +1,19 @@
 //! Translates RabbitMQ's exported definitions into queues, exchanges and bindings.
 //!
 //! - `format`: the entries of such a file.
-//! - `policies`: turns policies into the arguments of the queues that they match.
-//! - `omissions`: the list of what is not imported.
+//! - `policies`: turns policies into the settings of the queues and exchanges that they match.
+//! - `policy_pattern`: finds the patterns that cannot match a later resource.
+//! - `unsupported`: names the users, permissions and parameters, which are not imported.
 //!
 //! **Invariant:** an entry that affects clients is either imported or named as an omission. An
 //! omission has only names, because users and shovels have credentials in their other fields.
 
 mod format;
-mod omissions;
 mod policies;
+mod policy_pattern;
 #[cfg(test)]
 mod tests;
+mod unsupported;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,9 +21,9 @@ use serde_json::{Map, Value, json};
 
 pub(super) use self::format::is_definitions;
 use self::format::{BindingEntry, Entry, ExchangeEntry, Export, QueueEntry, Sections};
-pub(super) use self::omissions::Omissions;
-use self::policies::Policies;
+use self::policies::{ALTERNATE_EXCHANGE, Policies};
 use super::file::{Document, FileError};
+use super::omissions::Omissions;
 use super::{Definition, Kind};
 
 /// The matching rules that the broker has.
@@ -32,6 +34,8 @@ const BUILT_IN_EXCHANGES: [&str; 6] =
 const RESERVED_PREFIX: &str = "amq.";
 /// The argument with which the broker keeps other virtual hosts from declaring the same name.
 const OWNER_ARGUMENT: &str = "x-quartet-virtual-host";
+/// The argument with which the broker accepts declarations that omit the alternate exchange.
+const POLICY_ALTERNATE_ARGUMENT: &str = "x-quartet-alternate-from-policy";
 const QUEUE_TYPE_ARGUMENT: &str = "x-queue-type";
 
 /// The result of a translation.
@@ -66,9 +70,9 @@ pub(super) fn import(document: Document, virtual_host: Option<&str>) -> Result<I
     importer.check_exchange_references();
 
     let Importer { policies, mut omissions, definitions, .. } = importer;
-    policies.report(&mut omissions);
-    omissions.add_access_control(&export);
-    omissions.add_parameters(&export);
+    policies.report(&mut omissions)?;
+    unsupported::report_access_control(&export, &mut omissions);
+    unsupported::report_parameters(&export, &mut omissions);
     for section in sections.remaining() {
         omissions.add("section", section, "the broker has no equivalent");
     }
@@ -187,7 +191,12 @@ impl Importer<'_> {
             settings["internal"] = true.into();
         }
         let mut arguments = resource.claim(exchange.arguments.clone());
-        if let Some(alternate) = arguments.remove("alternate-exchange").filter(|name| name != "") {
+        let from_policy = self.policies.alternate_exchange(entry)?;
+        let declared = arguments.remove(ALTERNATE_EXCHANGE);
+        if declared.is_none() && from_policy.is_some() {
+            arguments.insert(POLICY_ALTERNATE_ARGUMENT.to_owned(), true.into());
+        }
+        if let Some(alternate) = declared.or(from_policy).filter(|name| name != "") {
             // The broker rejects a value of another type, and names the setting.
             settings["alternate_exchange"] = match alternate.as_str() {
                 Some(name) => (namespace(&entry.virtual_host) + name).into(),

@@ -1,20 +1,22 @@
-//! Applies RabbitMQ's policies once, to the queues of the file.
+//! Applies RabbitMQ's policies once, to the queues and exchanges of the file.
 //!
-//! As in RabbitMQ, a queue has at most one policy and one operator policy: the matching one with
-//! the highest priority. Of several limits, the lowest counts. For any other setting, the queue's
+//! As in RabbitMQ, a resource has at most one policy and one operator policy: the matching one with
+//! the highest priority. Of several limits, the lowest counts. For any other setting, the resource's
 //! own argument takes precedence (<https://www.rabbitmq.com/docs/policies>).
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use erased::SortErased as _;
 use fancy_regex::Regex;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
-use super::format::{Entry, Export, PolicyEntry, QueueEntry};
-use super::{Omissions, namespace};
+use super::format::{Entry, ExchangeEntry, Export, PolicyEntry, QueueEntry};
+use super::policy_pattern::exact_names;
+use super::{BUILT_IN_EXCHANGES, Omissions, Resource, namespace};
+use crate::commands::definitions::Kind;
 use crate::commands::definitions::file::FileError;
-use crate::output::count;
 
 /// The component of the parameters that hold operator policies.
 pub(super) const OPERATOR_POLICY: &str = "operator_policy";
@@ -31,9 +33,41 @@ const LIMITS: [&str; 6] = [
 /// The other keys that are arguments.
 const SETTINGS: [&str; 4] =
     ["overflow", "dead-letter-exchange", "dead-letter-routing-key", "dead-letter-strategy"];
+/// The only key for exchanges that the broker can honor.
+pub(super) const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
+/// The keys that only tune how RabbitMQ places, stores and synchronizes a queue.
+const TUNING: [&str; 10] = [
+    "queue-leader-locator",
+    "queue-master-locator",
+    "queue-mode",
+    "queue-version",
+    "max-in-memory-length",
+    "max-in-memory-bytes",
+    "ha-sync-mode",
+    "ha-sync-batch-size",
+    "ha-promote-on-failure",
+    "ha-promote-on-shutdown",
+];
+const GROUP_SIZE_ARGUMENT: &str = "x-quorum-initial-group-size";
+/// The number of replicas of a queue that declares none, in RabbitMQ and by default in the broker.
+const DEFAULT_GROUP_SIZE: u64 = 3;
 
-/// The policies of a file, ordered by descending priority.
-pub(super) struct Policies<'a>(Vec<Policy<'a>>);
+/// The policies of a file.
+pub(super) struct Policies<'a> {
+    /// Ordered by descending priority.
+    policies: Vec<Policy<'a>>,
+    /// The imported resources that never delete themselves, so that no client creates them again.
+    permanent: BTreeSet<Resource>,
+}
+
+/// A resource to which a policy may apply.
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    virtual_host: &'a str,
+    name: &'a str,
+    /// `None` for an exchange.
+    queue_type: Option<&'a str>,
+}
 
 struct Policy<'a> {
     entry: PolicyEntry,
@@ -41,8 +75,6 @@ struct Policy<'a> {
     line: usize,
     is_operator_policy: bool,
     pattern: Regex,
-    /// The number of imported queues to which the policy applies.
-    queues: u64,
 }
 
 impl<'a> Policies<'a> {
@@ -65,7 +97,7 @@ impl<'a> Policies<'a> {
             policies.push(Policy { is_operator_policy: true, ..policy });
         }
         policies.sort_erased_by_key(|policy| Reverse(policy.entry.priority.unwrap_or_default()));
-        Ok(Self(policies))
+        Ok(Self { policies, permanent: BTreeSet::new() })
     }
 
     /// Returns the arguments that the policies add to those of a queue, or replace.
@@ -75,12 +107,21 @@ impl<'a> Policies<'a> {
         queue_type: &str,
     ) -> Result<Map<String, Value>, FileError> {
         let mut overrides = Map::new();
+        let QueueEntry { name, arguments, auto_delete, .. } = &queue.fields;
+        let virtual_host = &queue.virtual_host;
+        let subject = Subject { virtual_host, name, queue_type: Some(queue_type) };
         for is_operator_policy in [false, true] {
-            let Some(policy) = self.find(queue, queue_type, is_operator_policy)? else { continue };
-            policy.queues += 1;
+            let Some(policy) = self.find(subject, is_operator_policy)? else { continue };
+            // A policy only adds replicas.
+            let size = overrides.get(GROUP_SIZE_ARGUMENT).or(arguments.get(GROUP_SIZE_ARGUMENT));
+            let size = size.and_then(Value::as_u64).unwrap_or(DEFAULT_GROUP_SIZE);
+            if let Some(replicas) = policy.replicas(queue_type).filter(|replicas| *replicas > size)
+            {
+                overrides.insert(GROUP_SIZE_ARGUMENT.to_owned(), replicas.into());
+            }
             for (key, value) in &policy.entry.definition {
                 let argument = format!("x-{key}");
-                let declared = queue.fields.arguments.get(&argument);
+                let declared = arguments.get(&argument);
                 let applies = if LIMITS.contains(&key.as_str()) {
                     // RabbitMQ limits the deliveries only of quorum queues.
                     let is_supported = key != "delivery-limit" || queue_type == "quorum";
@@ -93,19 +134,34 @@ impl<'a> Policies<'a> {
                 }
             }
         }
+        let expires = overrides.contains_key("x-expires") || arguments.contains_key("x-expires");
+        if !auto_delete && !expires {
+            self.permanent.insert(Resource::new(&Kind::QUEUE, virtual_host, name));
+        }
         Ok(overrides)
     }
 
-    fn find(
+    /// Returns the alternate exchange that a policy gives to an exchange.
+    pub(super) fn alternate_exchange(
         &mut self,
-        queue: &Entry<QueueEntry>,
-        queue_type: &str,
+        exchange: &Entry<ExchangeEntry>,
+    ) -> Result<Option<Value>, FileError> {
+        let virtual_host = &exchange.virtual_host;
+        let name = &exchange.fields.name;
+        if !exchange.fields.auto_delete {
+            self.permanent.insert(Resource::new(&Kind::EXCHANGE, virtual_host, name));
+        }
+        let policy = self.find(Subject { virtual_host, name, queue_type: None }, false)?;
+        Ok(policy.and_then(|policy| policy.entry.definition.get(ALTERNATE_EXCHANGE)).cloned())
+    }
+
+    fn find(
+        &self,
+        subject: Subject<'_>,
         is_operator_policy: bool,
-    ) -> Result<Option<&mut Policy<'a>>, FileError> {
-        for policy in &mut self.0 {
-            if policy.is_operator_policy == is_operator_policy
-                && policy.matches(queue, queue_type)?
-            {
+    ) -> Result<Option<&Policy<'a>>, FileError> {
+        for policy in &self.policies {
+            if policy.is_operator_policy == is_operator_policy && policy.matches(subject)? {
                 return Ok(Some(policy));
             }
         }
@@ -113,25 +169,47 @@ impl<'a> Policies<'a> {
     }
 
     /// Names the part of each policy that is not imported.
-    pub(super) fn report(self, omissions: &mut Omissions) {
-        for policy in self.0 {
-            let kind = if policy.is_operator_policy { "operator policy" } else { "policy" };
-            let name = namespace(policy.virtual_host) + &policy.entry.name;
-            let keys = policy.entry.definition.keys().map(String::as_str);
-            let (translated, others): (Vec<&str>, Vec<&str>) =
-                keys.partition(|key| LIMITS.contains(key) || SETTINGS.contains(key));
+    pub(super) fn report(&self, omissions: &mut Omissions) -> Result<(), FileError> {
+        for policy in &self.policies {
             let mut reasons = Vec::new();
-            if !translated.is_empty() {
-                let queues = count(policy.queues, "queue");
-                reasons.push(format!("applied to {queues} of the file, but not to later queues"));
+            let definition = &policy.entry.definition;
+            let keys = || definition.keys().map(String::as_str);
+            if policy.applies_to_queues()
+                && keys().any(|key| policy.is_queue_key(key))
+                && self.may_match_later(policy, &Kind::QUEUE)
+            {
+                reasons.push("it does not reach queues that clients declare later".to_owned());
             }
+            if policy.applies_to_exchanges() && definition.contains_key(ALTERNATE_EXCHANGE) {
+                if policy.matches_built_in_exchange()? {
+                    reasons.push("the built-in exchanges cannot have an alternate".to_owned());
+                }
+                if self.may_match_later(policy, &Kind::EXCHANGE) {
+                    reasons
+                        .push("it does not reach exchanges that clients declare later".to_owned());
+                }
+            }
+            let is_known = |key: &str| {
+                policy.is_queue_key(key) || key == ALTERNATE_EXCHANGE || TUNING.contains(&key)
+            };
+            let others: Vec<&str> = keys().filter(|key| !is_known(key)).collect();
             if !others.is_empty() {
                 reasons.push(format!("cannot translate {}", others.join(", ")));
             }
             if !reasons.is_empty() {
+                let kind = if policy.is_operator_policy { "operator policy" } else { "policy" };
+                let name = namespace(policy.virtual_host) + &policy.entry.name;
                 omissions.add(kind, name, &reasons.join("; "));
             }
         }
+        Ok(())
+    }
+
+    /// Returns false if the policy matches only resources that exist permanently after the import.
+    fn may_match_later(&self, policy: &Policy<'_>, kind: &Kind) -> bool {
+        let Some(names) = exact_names(&policy.entry.pattern) else { return true };
+        let resource = |name: &String| Resource::new(kind, policy.virtual_host, name);
+        names.iter().any(|name| !self.permanent.contains(&resource(name)))
     }
 }
 
@@ -145,19 +223,60 @@ impl<'a> Policy<'a> {
             line: source.line,
             is_operator_policy: false,
             pattern,
-            queues: 0,
         })
     }
 
-    fn matches(&self, queue: &Entry<QueueEntry>, queue_type: &str) -> Result<bool, FileError> {
-        let has_type = match self.entry.apply_to.as_deref() {
-            None | Some("all" | "queues") => true,
-            Some(types) => types.strip_suffix("_queues") == Some(queue_type),
+    fn apply_to(&self) -> &str {
+        self.entry.apply_to.as_deref().unwrap_or("all")
+    }
+
+    fn applies_to_queues(&self) -> bool {
+        self.apply_to() == "all" || self.apply_to().ends_with("queues")
+    }
+
+    fn applies_to_exchanges(&self) -> bool {
+        matches!(self.apply_to(), "all" | "exchanges")
+    }
+
+    /// Returns true if the key becomes a setting of a queue.
+    fn is_queue_key(&self, key: &str) -> bool {
+        match key {
+            "ha-mode" | "ha-params" => self.replicas("classic").is_some(),
+            "target-group-size" => self.replicas("quorum").is_some(),
+            _ => LIMITS.contains(&key) || SETTINGS.contains(&key),
+        }
+    }
+
+    /// Returns the number of replicas that the policy wants for a queue of this type.
+    fn replicas(&self, queue_type: &str) -> Option<u64> {
+        let definition = &self.entry.definition;
+        if queue_type == "quorum" {
+            return definition.get("target-group-size")?.as_u64();
+        }
+        definition.get("ha-mode").filter(|mode| *mode == "exactly")?;
+        definition.get("ha-params")?.as_u64()
+    }
+
+    /// The default exchange has no alternate in RabbitMQ either.
+    fn matches_built_in_exchange(&self) -> Result<bool, FileError> {
+        for name in BUILT_IN_EXCHANGES.into_iter().filter(|name| !name.is_empty()) {
+            if self.matches(Subject { virtual_host: self.virtual_host, name, queue_type: None })? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn matches(&self, subject: Subject<'_>) -> Result<bool, FileError> {
+        let has_type = match (subject.queue_type, self.apply_to()) {
+            (None, _) => self.applies_to_exchanges(),
+            (Some(_), "all" | "queues") => true,
+            (queue_type, types) => types.strip_suffix("_queues") == queue_type,
         };
-        if !has_type || self.virtual_host != queue.virtual_host {
+        if !has_type || self.virtual_host != subject.virtual_host {
             return Ok(false);
         }
-        let is_match = self.pattern.is_match(&queue.fields.name);
+        let is_match = self.pattern.is_match(subject.name);
         is_match.map_err(|error| pattern_error(&self.entry, self.line, &error))
     }
 }

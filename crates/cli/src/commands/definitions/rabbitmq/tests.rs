@@ -71,7 +71,6 @@ fn cluster_export_names_every_omission_without_credentials() {
         "binding shards -> audit",
         "exchange shards",
         "federation-upstream east",
-        "operator policy cap",
         "permissions of app in shop",
         "permissions of guest in /",
         "permissions of guest in shop",
@@ -135,6 +134,68 @@ fn lowest_limit_counts_and_other_arguments_precede_policy() {
     let arguments =
         json!({ "x-max-length": 9, "x-message-ttl": 10, "x-dead-letter-exchange": "a" });
     assert_eq!(overrides(&arguments, sections), json!({ "x-max-length": 5 }));
+}
+
+#[test]
+fn policy_sets_alternate_exchange_unless_argument_does() {
+    let exchange = |name: &str, arguments: Value| json!({ "name": name, "type": "direct", "vhost": "v", "arguments": arguments });
+    let file = json!({
+        "exchanges": [
+            exchange("a", json!({})),
+            exchange("b", json!({ "alternate-exchange": "own" })),
+            exchange("c", json!({})),
+        ],
+        "policies": [{ "vhost": "v", "pattern": "^(a|b)$", "definition": { "alternate-exchange": "c" } }],
+    });
+    let import = try_import(&file.to_string(), None).unwrap();
+    for (name, alternate, is_from_policy) in
+        [("a", Some("v.c"), true), ("b", Some("v.own"), false), ("c", None, false)]
+    {
+        let settings = settings(&import, &format!("exchange v.{name}"));
+        assert_eq!(settings["alternate_exchange"].as_str(), alternate, "{name}");
+        assert_eq!(settings["arguments"][POLICY_ALTERNATE_ARGUMENT] == true, is_from_policy);
+    }
+    assert!(import.omissions.0.is_empty(), "{:?}", import.omissions);
+}
+
+#[test]
+fn policy_is_omission_if_it_can_match_resource_that_import_does_not_keep() {
+    let ttl = json!({ "message-ttl": 1 });
+    let alternate = json!({ "alternate-exchange": "x" });
+    for (pattern, definition, expected) in [
+        ("^q$", &ttl, None),
+        (".*", &json!({ "queue-mode": "lazy" }), None),
+        ("^q", &ttl, Some("queues that clients declare later")),
+        ("^(q|absent)$", &ttl, Some("queues that clients declare later")),
+        ("^temporary$", &ttl, Some("queues that clients declare later")),
+        ("^q$", &json!({ "expires": 1 }), Some("queues that clients declare later")),
+        ("^x", &alternate, Some("exchanges that clients declare later")),
+        (r"^amq\.topic$", &alternate, Some("built-in exchanges")),
+        ("^q$", &json!({ "ha-mode": "all" }), Some("cannot translate ha-mode")),
+    ] {
+        let file = json!({
+            "queues": [{ "name": "q" }, { "name": "temporary", "auto_delete": true }],
+            "exchanges": [{ "name": "x", "type": "direct" }],
+            "policies": [{ "pattern": pattern, "definition": definition }],
+        });
+        let Omissions(omissions) = try_import(&file.to_string(), None).unwrap().omissions;
+        match expected {
+            Some(reason) => assert!(omissions[0].reason.contains(reason), "{omissions:?}"),
+            None => assert!(omissions.is_empty(), "{omissions:?}"),
+        }
+    }
+}
+
+#[test]
+fn policy_adds_replicas_but_removes_none() {
+    let policy =
+        |definition: Value| json!({ "policies": [{ "pattern": "", "definition": definition }] });
+    let five = json!({ "x-quorum-initial-group-size": 5 });
+    let quorum = json!({ "x-queue-type": "quorum" });
+    assert_eq!(overrides(&quorum, policy(json!({ "target-group-size": 5 }))), five);
+    assert_eq!(overrides(&quorum, policy(json!({ "target-group-size": 1 }))), Value::Null);
+    let mirrored = policy(json!({ "ha-mode": "exactly", "ha-params": 5 }));
+    assert_eq!(overrides(&json!({}), mirrored), five);
 }
 
 #[test]

@@ -11,13 +11,13 @@ use tokio::time::Instant;
 use super::connection::{Command, Connection, command, is_too_large};
 
 /// Two expiry times that differ by less than this are equal.
-const TTL_TOLERANCE: Duration = Duration::from_secs(1);
+pub(super) const TTL_TOLERANCE: Duration = Duration::from_secs(1);
 /// A longer collection is read in pages.
 const MAX_WHOLE_LENGTH: usize = 1000;
 /// A longer string is not part of a pipeline.
 const MAX_WHOLE_STRING_BYTES: usize = MAX_COLLECTION_BYTES;
 /// The reply to PTTL for a key that does not exist.
-const NO_SUCH_KEY: i64 = -2;
+pub(super) const NO_SUCH_KEY: i64 = -2;
 
 /// A type of value, and its commands.
 pub(super) struct ValueType {

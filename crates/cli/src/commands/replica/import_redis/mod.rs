@@ -1,17 +1,21 @@
 //! `quartet replica import-redis`: copies the keys of a running Redis.
 //!
-//! Each pass compares every key on both sides and copies those that differ. The import is verified
+//! Each pass compares every key of both sides, and copies those that differ. The import is verified
 //! when a pass finds no difference.
+//!
+//! **Invariant:** without `--delete-extra`, the import deletes only keys that it has copied or verified
+//! in the same run. The replica may hold the keys of other applications.
 
 mod connection;
 mod decoder;
 mod entry;
+mod extra_keys;
 mod parts;
 mod staging;
 mod stream;
 mod string;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::RandomState;
 
 use anyhow::{Context, bail, ensure};
@@ -20,7 +24,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use redis::Reply;
 use serde_json::json;
 
-use crate::commands::Session;
+use crate::commands::{IncompleteArgs, Session};
 use crate::output::{Output, count, note, say};
 use connection::{Address, Command, Connection, KeyRejected, command, expect_success};
 use entry::{Entry, KeyState, Measurement};
@@ -32,6 +36,7 @@ const MAX_PASSES: u32 = 4;
 /// The size of the small values that are in memory together.
 const CHUNK_BYTES: usize = 16 << 20;
 const HAS_OTHER_VALUE: &str = "the replica has another value; --replace overwrites it";
+const KEEPS_CHANGING: &str = "it keeps changing; stop its writers, and import again with --replace";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportArgs {
@@ -46,11 +51,19 @@ pub(crate) struct ImportArgs {
     /// Overwrite keys that already have another value in the replica.
     #[arg(long)]
     replace: bool,
+    /// Delete the keys that only the replica has, in the databases that are copied. Otherwise such a
+    /// key fails the import, unless --allow-incomplete keeps it.
+    #[arg(long)]
+    delete_extra: bool,
+    #[command(flatten)]
+    incomplete: IncompleteArgs,
 }
 
-/// A database of the source that has keys.
+/// A database of the source, and its counterpart in the target.
 struct Database {
     number: u32,
+    /// `None` if the replica has no such database.
+    target: Option<u32>,
     key_count: u64,
 }
 
@@ -75,10 +88,19 @@ struct Import {
     target: Connection,
     output: Output,
     replaces: bool,
+    deletes_extra: bool,
+    incomplete: IncompleteArgs,
+    /// The databases that the URLs name.
+    source_database: Option<u32>,
+    target_database: Option<u32>,
     database: u32,
+    source_has_database: bool,
     /// Hashes of the keys that this import may overwrite, and of those that it has reported.
     copied: BTreeSet<u128>,
     rejected: BTreeSet<u128>,
+    /// Hashes of the keys that only the target has, and that stay there.
+    extra: BTreeSet<u128>,
+    deleted: u64,
     hashers: [RandomState; 2],
     /// The current pass writes nothing.
     only_compares: bool,
@@ -105,44 +127,32 @@ pub(super) async fn run(session: &Session, args: ImportArgs) -> anyhow::Result<(
         target: connect_to_primary(to).await?,
         output: session.output,
         replaces: args.replace,
+        deletes_extra: args.delete_extra,
+        incomplete: args.incomplete,
+        source_database,
+        target_database,
         database: 0,
+        source_has_database: false,
         copied: BTreeSet::new(),
         rejected: BTreeSet::new(),
+        extra: BTreeSet::new(),
+        deleted: 0,
         hashers: Default::default(),
         only_compares: false,
         differences: 0,
         progress: ProgressBar::hidden(),
     };
-    let mut databases = databases(&mut import.source).await?;
-    if let Some(selected) = source_database {
-        databases.retain(|database| database.number == selected);
+    check_source(&mut import.source, args.incomplete).await?;
+    if !args.delete_extra && !args.incomplete.is_allowed() {
+        import.ensure_no_extra_keys().await?;
     }
-    let key_count = databases.iter().map(|database| database.key_count).sum();
     for pass in 1..=MAX_PASSES {
-        import.only_compares = pass == MAX_PASSES;
-        import.differences = 0;
-        import.progress = progress_bar(pass, key_count);
-        for &Database { number, .. } in &databases {
-            import.copy_database(number, target_database.unwrap_or(number)).await?;
-        }
-        import.progress.finish_and_clear();
-        note!(
-            "pass {pass}: compared {}; {} differed",
-            count(import.progress.position(), "key"),
-            import.differences
-        );
+        import.run_pass(pass).await?;
         if import.differences == 0 {
             break;
         }
     }
-    let copied = import.copied.difference(&import.rejected).count();
-    let rejected = import.rejected.len();
-    match session.output {
-        Output::Json => say!("{}", json!({ "copied": copied, "rejected": rejected })),
-        Output::Table => say!("copied and verified {}", count(copied as u64, "key")),
-    }
-    ensure!(rejected == 0, "did not copy {}", count(rejected as u64, "key"));
-    Ok(())
+    import.finish()
 }
 
 fn progress_bar(pass: u32, keys: u64) -> ProgressBar {
@@ -178,23 +188,35 @@ async fn connect_to_primary(mut address: Address) -> anyhow::Result<Connection> 
     Connection::open(address).await
 }
 
-async fn databases(source: &mut Connection) -> anyhow::Result<Vec<Database>> {
+async fn check_source(source: &mut Connection, incomplete: IncompleteArgs) -> anyhow::Result<()> {
     let info = info(source).await?;
-    if info.contains("cluster_enabled:1") {
-        note!("warning: the source is one node of a Redis Cluster; import each of its primaries");
-    }
     if info.contains("quartet_version:") || info.contains("redis_mode:sentinel") {
         bail!(
             "--from must be a Redis server with data; to copy a replica, use `quartet replica snapshot`"
         );
     }
+    // Such a server lists too few keys, and the others would count as deleted.
+    let is_loading = |line: &str| matches!(line, "loading:1" | "master_sync_in_progress:1");
+    ensure!(
+        !info.lines().any(is_loading),
+        "the source is loading its data; retry when it has finished"
+    );
+    if info.contains("cluster_enabled:1") {
+        incomplete.accept(
+            "the source is one node of a Redis Cluster, so each of its primaries needs an import",
+        )?;
+    }
+    Ok(())
+}
+
+/// Returns the number of keys in each database that has any.
+async fn key_counts(source: &mut Connection) -> anyhow::Result<BTreeMap<u32, u64>> {
     // Such a line reads `db0:keys=12,expires=0,avg_ttl=0`.
     let database = |line: &str| {
         let (number, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-        let key_count = rest.split(',').next()?;
-        Some(Database { number: number.parse().ok()?, key_count: key_count.parse().ok()? })
+        Some((number.parse().ok()?, rest.split(',').next()?.parse().ok()?))
     };
-    Ok(info.lines().filter_map(database).collect())
+    Ok(info(source).await?.lines().filter_map(database).collect())
 }
 
 /// Returns the next keys, and `None` after the last.
@@ -236,9 +258,19 @@ impl Import {
 
     /// Reports a key that cannot be copied, unless an earlier pass has reported it.
     fn reject(&mut self, key: &[u8], reason: &str) {
-        if !self.rejected.insert(self.id(key)) {
-            return;
+        if self.rejected.insert(self.id(key)) {
+            self.print_key("not copied", key, reason);
         }
+    }
+
+    /// Reports a key that only the target has, unless an earlier pass has reported it.
+    fn keep_extra(&mut self, key: &[u8]) {
+        if self.extra.insert(self.id(key)) {
+            self.print_key("extra", key, "only the replica has it");
+        }
+    }
+
+    fn print_key(&self, label: &str, key: &[u8], reason: &str) {
         let database = self.database;
         let key = key.escape_ascii();
         self.progress.suspend(|| match self.output {
@@ -246,20 +278,111 @@ impl Import {
                 "{}",
                 json!({ "database": database, "key": key.to_string(), "reason": reason })
             ),
-            Output::Table => say!("not copied: database {database}, key \"{key}\": {reason}"),
+            Output::Table => say!("{label}: database {database}, key \"{key}\": {reason}"),
         });
     }
 
-    async fn copy_database(&mut self, database: u32, into: u32) -> anyhow::Result<()> {
-        self.database = database;
-        self.source.select(database).await?;
-        let has_target = into < redis::DATABASES.into();
-        self.target.select(if has_target { into } else { 0 }).await?;
-        let mut cursor = Some("0".into());
+    /// Returns the databases to compare. Those that are empty in the source may have keys in the target.
+    async fn databases(&mut self) -> anyhow::Result<Vec<Database>> {
+        let key_counts = key_counts(&mut self.source).await?;
+        let available = 0..u32::from(redis::DATABASES);
+        let numbers: BTreeSet<u32> = match self.source_database {
+            Some(number) => [number].into(),
+            None => available.clone().chain(key_counts.keys().copied()).collect(),
+        };
+        let database = |number| Database {
+            number,
+            target: Some(self.target_database.unwrap_or(number))
+                .filter(|target| available.contains(target)),
+            key_count: key_counts.get(&number).copied().unwrap_or_default(),
+        };
+        Ok(numbers.into_iter().map(database).collect())
+    }
+
+    async fn select(&mut self, database: &Database) -> anyhow::Result<()> {
+        self.database = database.number;
+        // The source may have fewer databases than the replica.
+        let probe = [command("SELECT", [parts::number(database.number)])];
+        self.source_has_database = database.key_count > 0
+            || !matches!(self.source.pipeline(&probe).await?[..], [Reply::Error(_)]);
+        if self.source_has_database {
+            self.source.select(database.number).await?;
+        }
+        self.target.select(database.target.unwrap_or_default()).await
+    }
+
+    /// Fails if the target has keys that the source lacks. It writes nothing.
+    async fn ensure_no_extra_keys(&mut self) -> anyhow::Result<()> {
+        for database in self.databases().await? {
+            self.select(&database).await?;
+            self.compare_target_keys(&database).await?;
+        }
+        if self.extra.is_empty() {
+            return Ok(());
+        }
+        if self.output == Output::Json {
+            self.print_summary();
+        }
+        Err(self.extra_keys_error().context("nothing was changed"))
+    }
+
+    fn extra_keys_error(&self) -> anyhow::Error {
+        anyhow::anyhow!(
+            "the replica has {} that the source lacks; pass --delete-extra to delete such keys, or \
+             --allow-incomplete to keep them",
+            count(self.extra.len() as u64, "key")
+        )
+    }
+
+    async fn run_pass(&mut self, pass: u32) -> anyhow::Result<()> {
+        let databases = self.databases().await?;
+        self.only_compares = pass == MAX_PASSES;
+        self.differences = 0;
+        self.progress =
+            progress_bar(pass, databases.iter().map(|database| database.key_count).sum());
+        for database in &databases {
+            self.select(database).await?;
+            self.copy_source_keys(database).await?;
+            self.compare_target_keys(database).await?;
+        }
+        self.progress.finish_and_clear();
+        let extra = self.extra.len() as u64;
+        let compared = count(self.progress.position() + extra, "key");
+        note!("pass {pass}: compared {compared}; {} differed", self.differences + extra);
+        Ok(())
+    }
+
+    fn print_summary(&self) {
+        let copied = self.copied.difference(&self.rejected).count();
+        let Self { rejected, extra, deleted, .. } = self;
+        let summary = json!({
+            "copied": copied, "rejected": rejected.len(), "extra": extra.len(), "deleted": deleted,
+        });
+        let copied = count(copied as u64, "key");
+        match self.output {
+            Output::Json => say!("{summary}"),
+            Output::Table if *deleted > 0 => {
+                say!("copied and verified {copied}, deleted {deleted}")
+            }
+            Output::Table => say!("copied and verified {copied}"),
+        }
+    }
+
+    /// Prints the result, and fails unless both sides are equal except for the accepted differences.
+    fn finish(self) -> anyhow::Result<()> {
+        self.print_summary();
+        let rejected = self.rejected.len() as u64;
+        ensure!(rejected == 0, "did not copy {}", count(rejected, "key"));
+        ensure!(self.extra.is_empty() || self.incomplete.is_allowed(), self.extra_keys_error());
+        Ok(())
+    }
+
+    async fn copy_source_keys(&mut self, database: &Database) -> anyhow::Result<()> {
+        let mut cursor = self.source_has_database.then(|| "0".into());
         while let Some(mut keys) = scan(&mut self.source, &mut cursor).await? {
             self.progress.inc(keys.len() as u64);
             keys.retain(|key| !self.rejected.contains(&self.id(key)));
-            if has_target {
+            if database.target.is_some() {
                 self.copy_page(&keys).await?;
             } else {
                 for key in &keys {
@@ -267,17 +390,40 @@ impl Import {
                 }
             }
         }
-        if !has_target {
-            return Ok(());
-        }
-        // A key that the source has deleted since its copy shows only in a scan of the target.
-        cursor = Some("0".into());
+        Ok(())
+    }
+
+    /// Deletes or reports each key that only the target has.
+    async fn compare_target_keys(&mut self, database: &Database) -> anyhow::Result<()> {
+        let mut cursor = database.target.map(|_| "0".into());
         while let Some(mut keys) = scan(&mut self.target, &mut cursor).await? {
-            keys.retain(|key| self.copied.contains(&self.id(key)));
-            let exists = Vec::from_iter(keys.iter().map(|key| command("EXISTS", [key.clone()])));
-            let mut replies = self.source.pipeline(&exists).await?.into_iter();
-            keys.retain(|_| replies.next() == Some(Reply::Integer(0)));
-            self.copy_page(&keys).await?;
+            keys.retain(|key| !self.rejected.contains(&self.id(key)));
+            let source = self.source_has_database.then_some(&mut self.source);
+            let mut obsolete = Vec::new();
+            for key in extra_keys::find(source, &mut self.target, keys).await? {
+                if !self.deletes_extra && !self.copied.contains(&self.id(&key)) {
+                    self.keep_extra(&key);
+                } else if self.only_compares {
+                    self.reject(&key, KEEPS_CHANGING);
+                } else {
+                    obsolete.push(key);
+                }
+            }
+            self.delete(&obsolete).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete(&mut self, keys: &[Bytes]) -> anyhow::Result<()> {
+        let replies = self.target.pipeline(&extra_keys::commands("DEL", keys)).await?;
+        for (key, reply) in keys.iter().zip(replies) {
+            match expect_success(reply) {
+                Ok(_) => {
+                    self.deleted += u64::from(!self.copied.remove(&self.id(key)));
+                    self.differences += 1;
+                }
+                Err(error) => self.reject_or_fail(key, error)?,
+            }
         }
         Ok(())
     }
@@ -318,7 +464,7 @@ impl Import {
         target: Option<&Entry>,
     ) -> anyhow::Result<bool> {
         let (source, target) = match (source, target) {
-            // The import deletes only keys that it has written.
+            // The scan of the target finds any other key that the source has deleted.
             (None, target) => return Ok(target.is_none() || !self.copied.contains(&self.id(key))),
             (Some(source), None) => return Ok(source.is_about_to_expire()),
             (Some(source), Some(target)) => (source, target),
@@ -355,8 +501,7 @@ impl Import {
         }
         ensure!(target.is_none() || may_replace, KeyRejected(HAS_OTHER_VALUE.to_owned()));
         if self.only_compares {
-            let reason = "it keeps changing; stop its writers, and import again with --replace";
-            bail!(KeyRejected(reason.to_owned()));
+            bail!(KeyRejected(KEEPS_CHANGING.to_owned()));
         }
         let Some(source) = source else {
             self.copied.remove(&id);
@@ -380,7 +525,15 @@ impl Import {
         let outcome = if source.value_type.is_string() {
             string::copy(&mut self.source, &mut self.target, key, source, existing).await?
         } else {
-            staging::copy(&mut self.source, &mut self.target, key, source, existing).await?
+            staging::copy(
+                &mut self.source,
+                &mut self.target,
+                key,
+                source,
+                existing,
+                self.incomplete,
+            )
+            .await?
         };
         match outcome {
             Outcome::Copied { orphan_count } => {

@@ -12,11 +12,16 @@ use redis::Reply;
 use super::connection::{Command, Connection, KeyRejected, command, expect_success};
 use super::entry::{Entry, ValueType};
 use super::parts::{self, Element, Part, Sink, number, size_of_elements};
+use crate::commands::IncompleteArgs;
+use crate::output::count;
 
 /// The temporary key expires this long after its last write.
 const STAGING_TTL: Duration = Duration::from_secs(600);
 /// The temporary key starts with this much of the name, so that a token's prefix covers it.
 const MAX_NAME_BYTES: usize = redis::MAX_KEY_BYTES - 64;
+/// Follows the name in a temporary key, and precedes a random number.
+const NAME_MARKER: &str = ":quartet-import:";
+const RANDOM_DIGITS: usize = 16;
 /// The limits of one transaction, for which the other writers of the replica wait.
 const MAX_WRITE_ELEMENTS: usize = 256;
 const MAX_WRITE_BYTES: usize = 512 << 10;
@@ -43,7 +48,13 @@ struct StagingKey<'a> {
     target: &'a mut Connection,
     name: Bytes,
     value_type: &'static ValueType,
+    incomplete: IncompleteArgs,
     orphan_count: u64,
+}
+
+/// Returns true for a temporary key, such as one that an interrupted import has left.
+pub(super) fn is_temporary(key: &[u8]) -> bool {
+    key[..key.len().saturating_sub(RANDOM_DIGITS)].ends_with(NAME_MARKER.as_bytes())
 }
 
 /// Copies `key`, of which `entry` has the type and the TTL.
@@ -53,10 +64,12 @@ pub(super) async fn copy(
     key: &Bytes,
     entry: &Entry,
     existing: ExistingKey,
+    incomplete: IncompleteArgs,
 ) -> anyhow::Result<Outcome> {
-    let suffix = format!(":quartet-import:{:016x}", rand::random::<u64>());
+    let suffix = format!("{NAME_MARKER}{:0RANDOM_DIGITS$x}", rand::random::<u64>());
     let name = [&key[..key.len().min(MAX_NAME_BYTES)], suffix.as_bytes()].concat().into();
-    let mut staging = StagingKey { target, name, value_type: entry.value_type, orphan_count: 0 };
+    let mut staging =
+        StagingKey { target, name, value_type: entry.value_type, incomplete, orphan_count: 0 };
     let outcome = staging.fill_and_rename(source, key, entry, existing).await;
     // After any other error, the import ends, and the connection may be unusable.
     let is_discarded = match &outcome {
@@ -88,6 +101,12 @@ impl StagingKey<'_> {
         let is_missing = copied_length == Reply::Integer(0) && self.value_type.name != "stream";
         if is_missing || copied_length != length(source, key, entry).await? {
             return Ok(Outcome::SourceChanged);
+        }
+        if self.orphan_count > 0 && !self.incomplete.is_allowed() {
+            bail!(KeyRejected(format!(
+                "it has {} of deleted entries; acknowledge them, or pass --allow-incomplete",
+                count(self.orphan_count, "pending ID")
+            )));
         }
         let set_ttl = match entry.remaining_ttl() {
             Some(ttl) => command("PEXPIRE", [self.name.clone(), number(ttl.as_millis().max(1))]),
