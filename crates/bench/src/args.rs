@@ -1,7 +1,7 @@
 //! Command-line arguments that the suites share.
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use clap::{Args, ValueEnum};
 use cli::output::note;
 
 use crate::load::{Endpoint, Load, Requests};
+use crate::systems::can_run;
 
 /// Scenario selection, duration and data directory. `P` lists the suite's scenarios.
 #[derive(Debug, Args)]
@@ -34,6 +35,9 @@ pub(crate) struct CommonArgs<P: ValueEnum + Send + Sync + 'static> {
     /// Also write the report to this file, in the format of `--output json`.
     #[arg(long, value_name = "FILE")]
     pub(crate) save: Option<PathBuf>,
+    /// Skip the measurements that need nginx, HAProxy or h2load if that program is not installed.
+    #[arg(long)]
+    allow_incomplete: bool,
 }
 
 #[derive(Debug, Args)]
@@ -60,6 +64,20 @@ impl GeneratorArgs {
 impl<P: ValueEnum + Send + Sync + PartialEq + 'static> CommonArgs<P> {
     pub(crate) fn includes(&self, part: P) -> bool {
         self.only.is_empty() || self.only.contains(&part)
+    }
+
+    /// Fails if a program that a selected measurement needs cannot run, unless the user accepts that.
+    pub(crate) fn require(&self, program: &Path, version_flag: &str) -> anyhow::Result<()> {
+        if can_run(program, version_flag) {
+            return Ok(());
+        }
+        let program = program.display();
+        anyhow::ensure!(
+            self.allow_incomplete,
+            "cannot run `{program}`; install it, or skip its measurements with --allow-incomplete"
+        );
+        note!("warning: cannot run `{program}`, so its measurements are skipped");
+        Ok(())
     }
 
     /// Awaits `scenario` if `part` is selected. Otherwise returns an empty result.

@@ -88,7 +88,8 @@ enum BenchCommand {
 
 /// Parses the command line and runs the benchmark that it names.
 pub fn run() -> ExitCode {
-    let Args { global, command } = Args::parse();
+    let Args { global, command } =
+        Args::try_parse().unwrap_or_else(|error| cli::output::exit_with_usage(&error));
     cli::block_on(async {
         match command {
             BenchCommand::Coordinator(suite) => runner::run(suite, &global).await,

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use cli::GlobalArgs;
 use cli::output::{Output, note, say};
+use cli::{GlobalArgs, atomic_file};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -63,8 +63,12 @@ pub(crate) async fn run<S: Suite>(suite: S, global: &GlobalArgs) -> anyhow::Resu
     let CommonArgs { data, save, .. } = suite.common();
     if let Some(file) = save {
         // Fail before the measurements, and keep an earlier report until there is a new one.
+        let is_new = !file.exists() && !file.is_symlink();
         let opened = fs::File::options().create(true).append(true).open(file);
         opened.with_context(|| format!("cannot write --save {}", file.display()))?;
+        if is_new {
+            fs::remove_file(file)?;
+        }
     }
     // Absolute, because the servers have their own working directories.
     let directory = std::path::absolute(data)
@@ -90,7 +94,6 @@ pub(crate) async fn run<S: Suite>(suite: S, global: &GlobalArgs) -> anyhow::Resu
     let failures = launcher.failures.take();
     let systems = launcher.into_measured_systems();
     let report = Report { service: S::SERVICE, machine, systems, results, targets, failures };
-    // Printing exits the process if stdout is closed, so the file comes first.
     let saved = save.as_deref().map_or(Ok(()), |file| write_json(file, &report));
     print::<S>(&report, global.output)?;
     saved?;
@@ -100,7 +103,14 @@ pub(crate) async fn run<S: Suite>(suite: S, global: &GlobalArgs) -> anyhow::Resu
 
 fn write_json(file: &Path, report: &impl Serialize) -> anyhow::Result<()> {
     let json = serde_json::to_string_pretty(report)? + "\n";
-    fs::write(file, json).with_context(|| format!("cannot write --save {}", file.display()))
+    // A pipe, a device or `/dev/stdout` cannot be replaced.
+    if file.starts_with("/dev/fd")
+        || file == Path::new("/dev/stdout")
+        || file.exists() && !file.is_file()
+    {
+        return fs::write(file, json).with_context(|| format!("cannot write {}", file.display()));
+    }
+    atomic_file::write(file, &json, atomic_file::PUBLIC)
 }
 
 fn print<S: Suite>(report: &Report<S::Results>, output: Output) -> anyhow::Result<()> {

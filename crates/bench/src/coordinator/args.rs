@@ -46,7 +46,7 @@ pub(crate) struct CoordinatorArgs {
     /// Path to the etcd server.
     #[arg(long, env = "ETCD", default_value = "etcd", value_name = "FILE")]
     pub(crate) etcd: PathBuf,
-    /// Path to nginx, the baseline for reads from one node. Skipped if it is not installed.
+    /// Path to nginx, the baseline for reads from one node.
     #[arg(long, env = "NGINX", default_value = "nginx", value_name = "FILE")]
     pub(crate) nginx: PathBuf,
     /// URLs of a running cluster to measure instead of starting one (comma-separated,

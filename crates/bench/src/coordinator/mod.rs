@@ -46,6 +46,9 @@ impl Suite for CoordinatorArgs {
         machine.require_disk(&launcher.directory)?;
         launcher.programs =
             [(System::Etcd, self.etcd.clone()), (System::Nginx, self.nginx.clone())].into();
+        if !self.alone && self.common.includes(Part::Gets) {
+            self.common.require(&self.nginx, "-v")?;
+        }
         let is_compared = !self.alone && self.against == Against::Etcd;
         launcher.baselines.extend(is_compared.then_some(System::Etcd));
         launcher.check_ports(|node| node.service == Service::Coordinator)

@@ -37,11 +37,10 @@ pub(crate) struct GatewayArgs {
     /// installed, even with --alone.
     #[arg(long, env = "NGINX", default_value = "nginx", value_name = "FILE")]
     pub(crate) nginx: PathBuf,
-    /// Path to h2load (Debian package nghttp2-client). The http2 part is skipped if it is not
-    /// installed.
+    /// Path to h2load (Debian package nghttp2-client), which generates the load of the http2 part.
     #[arg(long, env = "H2LOAD", default_value = "h2load", value_name = "FILE")]
     pub(crate) h2load: PathBuf,
-    /// Path to HAProxy. Skipped if it is not installed.
+    /// Path to HAProxy.
     #[arg(long, env = "HAPROXY", default_value = "haproxy", value_name = "FILE")]
     pub(crate) haproxy: PathBuf,
 }

@@ -63,6 +63,12 @@ impl Suite for GatewayArgs {
             "cannot run `{}`, which serves as the upstream; install nginx or set --nginx",
             self.nginx.display()
         );
+        if !self.alone {
+            self.common.require(&self.haproxy, "-v")?;
+        }
+        if self.common.includes(Part::Http2) {
+            self.common.require(&self.h2load, "--version")?;
+        }
         let is_compared = |system: &System| !self.alone && launcher.is_installed(*system);
         launcher.baselines =
             [System::Nginx, System::HaProxy].into_iter().filter(is_compared).collect();

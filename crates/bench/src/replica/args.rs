@@ -47,7 +47,7 @@ pub(crate) struct ReplicaArgs {
     /// Path to Webdis, the HTTP front end for Redis in the writes part.
     #[arg(long, env = "WEBDIS", group = "redis_client", value_name = "FILE")]
     pub(crate) webdis: Option<PathBuf>,
-    /// Path to nginx, the baseline for reads. Skipped if it is not installed.
+    /// Path to nginx, the baseline for reads.
     #[arg(long, env = "NGINX", default_value = "nginx", value_name = "FILE")]
     pub(crate) nginx: PathBuf,
     #[command(flatten)]

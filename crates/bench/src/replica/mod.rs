@@ -66,6 +66,9 @@ impl Suite for ReplicaArgs {
                 launcher.baselines.extend([System::Redis, System::RedisDefault]);
             }
         }
+        if self.common.includes(Part::Reads) {
+            self.common.require(&self.nginx, "-v")?;
+        }
         launcher.programs.insert(System::Nginx, self.nginx.clone());
         if launcher.is_installed(System::Nginx) {
             launcher.baselines.push(System::Nginx);
