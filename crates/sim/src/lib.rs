@@ -6,6 +6,7 @@
 //! | [`clock`], `events`, [`scheduler`] | Virtual time and clock skew; the event queue; the next step |
 //! | [`raft_log`], `check` | Helpers for simulated Raft logs; invariant checks and counters |
 //! | [`disk`], [`network`] | A file system and a network with fault injection |
+//! | [`stored`] | The check of a node's log and snapshots on such a file system |
 //! | [`history`] | The record of what clients requested and received |
 //! | [`linearizability`], [`serializable`] | Checkers for linearizable and for stale reads |
 //! | [`watch`], [`leases`], [`fencing`], [`elections`] | Checkers for the coordination primitives |
@@ -43,6 +44,7 @@ mod rng;
 pub mod scheduler;
 mod seeds;
 pub mod serializable;
+pub mod stored;
 pub mod watch;
 
 /// Used by the expansion of [`given_anything`].

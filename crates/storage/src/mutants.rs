@@ -12,6 +12,8 @@ pub enum Mutant {
     NoDirectorySync,
     /// Recovery does not sync the data that it has read.
     NoSyncOnOpen,
+    /// Recovery trusts the page cache after a failed fsync.
+    NoRewriteOnOpen,
     /// A failed fsync is retried.
     RetriedSync,
     /// Corruption is truncated like a torn tail.

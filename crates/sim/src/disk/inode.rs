@@ -25,6 +25,16 @@ enum Change {
     Truncate,
 }
 
+impl Change {
+    fn apply(&self, contents: &mut Contents) {
+        match self {
+            Self::Write { at, bytes } => contents.write(*at, &bytes.to_vec()),
+            Self::Allocate(len) => contents.grow(*len),
+            Self::Truncate => *contents = Contents::default(),
+        }
+    }
+}
+
 impl Inode {
     pub(super) fn with_contents(bytes: &[u8]) -> Self {
         let current = Contents::from_bytes(bytes);
@@ -66,17 +76,26 @@ impl Inode {
     /// Makes the oldest `count` changes durable.
     fn write_back(&mut self, count: usize) {
         for change in self.unsynced.drain(..count) {
-            match change {
-                Change::Write { at, bytes } => self.durable.write(at, &bytes.to_vec()),
-                Change::Allocate(len) => self.durable.grow(len),
-                Change::Truncate => self.durable = Contents::default(),
+            change.apply(&mut self.durable);
+        }
+    }
+
+    /// Simulates a failed fsync: the kernel marks the pages clean without writing them. The file
+    /// system's journal still records the length.
+    pub(super) fn fail_sync(&mut self) {
+        for change in &mut self.unsynced {
+            if let Change::Write { at, bytes } = change {
+                *change = Change::Allocate(*at + bytes.len());
             }
         }
     }
 
-    /// Simulates a failed fsync: the kernel marks the pages clean without writing them.
-    pub(super) fn forget_unsynced(&mut self) {
-        self.unsynced.clear();
+    /// Drops the clean pages, so that reads no longer see what a failed fsync has left unwritten.
+    pub(super) fn evict(&mut self) {
+        self.current.clone_from(&self.durable);
+        for change in &self.unsynced {
+            change.apply(&mut self.current);
+        }
     }
 
     /// Keeps the synced data and a random subset of the unsynced sectors.

@@ -3,7 +3,8 @@
 //! [`SimDisk`] implements the WAL's file system in memory. After a [crash](SimDisk::crash), each
 //! sector of an unsynced write survives or not independently, and unsynced directory entries may
 //! vanish. The disk can also flip bits, fill up, lose power, tear the nth write, or fail the nth
-//! fsync. A failed fsync loses its data although a later one reports success.
+//! fsync. As on Linux, a failed fsync marks its pages clean: they stay readable, also for the next
+//! process, but no later fsync writes them.
 //!
 //! **Invariant:** its behavior depends only on its seed and the calls that it receives.
 
@@ -170,7 +171,7 @@ impl SimDisk {
     }
 
     /// Fails the nth sync from now (1 is the next). Its data never becomes durable, but stays
-    /// readable until a crash.
+    /// readable until a crash or an [eviction](File::evict).
     pub fn fail_sync(&self, nth: u64) {
         let mut disk = self.disk();
         disk.plan.sync = Some(disk.counts.syncs + nth);
@@ -237,13 +238,14 @@ impl Disk {
         self.inodes.values().filter(|inode| !inode.is_unlinked).map(Inode::len).sum()
     }
 
+    fn has_power(&self) -> bool {
+        self.plan.power.is_none_or(|at| self.counts.changes < at)
+    }
+
     /// Counts a change, and fails it if the power is off.
     fn change(&mut self) -> io::Result<()> {
         self.counts.changes += 1;
-        match self.plan.power {
-            Some(at) if at <= self.counts.changes => Err(io::Error::other("the power is off")),
-            _ => Ok(()),
-        }
+        if self.has_power() { Ok(()) } else { Err(io::Error::other("the power is off")) }
     }
 
     fn name(&mut self, change: NameChange) -> io::Result<()> {
@@ -340,7 +342,11 @@ impl Drop for SimLock {
 
 impl FileSystem for SimDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.disk().dirs.insert(dir.to_owned());
+        let mut disk = self.disk();
+        disk.dirs.insert(dir.to_owned());
+        if let Some(parent) = dir.parent().filter(|_| disk.has_power()) {
+            disk.sync_names(parent);
+        }
         Ok(())
     }
 
@@ -484,11 +490,11 @@ impl File for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         self.with(|disk, number| {
             let synced = disk.sync();
-            let lost = synced.is_err() && disk.plan.power.is_none();
+            let lost = synced.is_err() && disk.has_power();
             let inode = disk.inodes.get_mut(&number).expect("an open file has an inode");
             match (&synced, lost) {
                 (Ok(()), _) => inode.sync(),
-                (Err(_), true) => inode.forget_unsynced(),
+                (Err(_), true) => inode.fail_sync(),
                 (Err(_), false) => (),
             }
             synced
@@ -502,6 +508,13 @@ impl File for SimFile {
             disk.inodes.get_mut(&number).expect("an open file has an inode").allocate(len);
             Ok(())
         })
+    }
+
+    fn evict(&self) {
+        let mut disk = self.disk.disk();
+        if disk.epoch == self.epoch {
+            disk.inodes.get_mut(&self.number).expect("an open file has an inode").evict();
+        }
     }
 }
 
@@ -567,10 +580,18 @@ mod tests {
         disk.sync_dir(Path::new("/d")).unwrap();
         disk.fail_sync(1);
         assert!(file.sync_data().is_err());
+        disk.kill();
+        let file = disk.open(Path::new(PATH)).unwrap();
+        file.write_at(&[1; 1024], 0).unwrap();
         file.sync_data().unwrap();
-        assert_eq!(disk.contents(Path::new(PATH)).unwrap().len(), 2048);
-        disk.crash();
-        assert!(disk.contents(Path::new(PATH)).unwrap().is_empty());
+        assert_eq!(disk.contents(Path::new(PATH)).unwrap(), [1; 2048]);
+
+        let only_rewritten = [[1; 1024], [0; 1024]].concat();
+        let rebooted = disk.fork(1);
+        rebooted.crash();
+        assert_eq!(rebooted.contents(Path::new(PATH)).unwrap(), only_rewritten);
+        file.evict();
+        assert_eq!(disk.contents(Path::new(PATH)).unwrap(), only_rewritten);
     }
 
     #[test]

@@ -8,13 +8,15 @@
 //! remove only after [`FileSystem::sync_dir`].
 //!
 //! **Invariant:** a failed sync is never retried. The kernel may have dropped the dirty pages and
-//! would then report success.
+//! would then report success. A process that continues a file of an earlier one therefore writes
+//! the part that is not known to be synced again.
 
 pub(crate) mod current;
 mod read_only;
 mod real;
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -27,7 +29,8 @@ pub(crate) const BLOCK: u64 = 4096;
 
 /// The directory operations that the log needs.
 pub trait FileSystem: Send + Sync + 'static {
-    /// Creates `dir` and its missing parents, durably.
+    /// Creates `dir` and its missing parents, durably. It also syncs the parent of an existing `dir`,
+    /// because an earlier process may have failed to.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
     /// Lists the files in `dir`, without subdirectories, in arbitrary order.
@@ -130,6 +133,21 @@ pub(crate) fn read_tolerant(file: &dyn File, buffer: &mut [u8], at: u64) -> io::
         };
     }
     Ok(len)
+}
+
+/// Reads `range` and passes it to `write` in chunks, so that the next sync includes it even if an
+/// earlier one has failed.
+pub(crate) fn write_again(
+    file: &dyn File,
+    range: Range<u64>,
+    write: fn(&dyn File, &[u8], u64) -> io::Result<()>,
+) -> io::Result<()> {
+    const CHUNK_BYTES: usize = 1 << 20;
+    for at in range.clone().step_by(CHUNK_BYTES) {
+        let len = (range.end - at).min(CHUNK_BYTES as u64) as usize;
+        write(file, &file.read_vec(len, at)?, at)?;
+    }
+    Ok(())
 }
 
 /// The guard of a [`FileSystem::lock`].

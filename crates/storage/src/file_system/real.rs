@@ -17,6 +17,15 @@ use super::{BLOCK, File, FileSystem, Lock};
 /// The errors with which a file system reports that it does not support `fallocate`.
 const NO_FALLOCATE: [Errno; 4] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS, Errno::INVAL];
 
+/// The errors from the sync of a directory in which this process cannot have created an entry, such
+/// as the parent of a mount point on a read-only file system.
+const FOREIGN_DIRECTORY: [io::ErrorKind; 4] = [
+    io::ErrorKind::PermissionDenied,
+    io::ErrorKind::ReadOnlyFilesystem,
+    io::ErrorKind::InvalidInput,
+    io::ErrorKind::Unsupported,
+];
+
 /// The buffer for preallocating without `fallocate`.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
@@ -55,7 +64,10 @@ impl Drop for RealLock {
 impl FileSystem for RealFileSystem {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         if dir.is_dir() {
-            return Ok(());
+            return match self.sync_dir(&dir.join("..")) {
+                Err(error) if FOREIGN_DIRECTORY.contains(&error.kind()) => Ok(()),
+                synced => synced,
+            };
         }
         let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
         if let Some(parent) = parent {

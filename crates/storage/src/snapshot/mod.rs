@@ -127,6 +127,8 @@ impl SnapshotStore {
                 store.file_system.remove(&path).map_err(io_error("remove", &path))?;
             }
         }
+        // The last process may have renamed a snapshot without a sync. The log is compacted up to it.
+        store.file_system.sync_dir(dir).map_err(io_error("sync", dir))?;
         Ok(store)
     }
 

@@ -6,7 +6,9 @@
 //! ```
 //!
 //! The body is at the same offset as in a snapshot file, so a finished download is not copied. The
-//! file is not synced before then. The body's checksum detects what a power failure has damaged.
+//! file need not be durable before then. The body's checksum detects what a power failure has damaged.
+//! It cannot detect pages that a failed sync has left only in the page cache, so a download that was
+//! interrupted writes its earlier part again.
 //! Releases that cannot resume a download delete the file at startup, because of its suffix.
 
 use std::io;
@@ -19,7 +21,7 @@ use consensus::{GroupId, Index, NodeId, Term};
 use super::{
     HEADER, Header, SnapshotError, SnapshotReader, SnapshotStore, StagedSnapshot, io_error,
 };
-use crate::file_system::File;
+use crate::file_system::{File, write_again};
 
 pub(super) const SUFFIX: &str = ".partial.snapshot-new";
 const MAGIC: [u8; 8] = *b"QTPARTL1";
@@ -82,6 +84,8 @@ pub struct PartialSnapshot {
     file: Arc<dyn File>,
     origin: SnapshotOrigin,
     received: u64,
+    /// The number of body bytes that a failed sync may have covered.
+    unconfirmed: u64,
 }
 
 impl SnapshotStore {
@@ -98,7 +102,14 @@ impl SnapshotStore {
         let path = self.partial_path(group);
         let file = self.file_system.create(&path).map_err(io_error("create", &path))?;
         file.write_at(&origin.encode(), 0).map_err(io_error("write", &path))?;
-        Ok(PartialSnapshot { store: self.clone(), group, file, origin, received: 0 })
+        Ok(PartialSnapshot {
+            store: self.clone(),
+            group,
+            file,
+            origin,
+            received: 0,
+            unconfirmed: 0,
+        })
     }
 
     /// Opens the group's unfinished download. A file that cannot be resumed is deleted.
@@ -114,7 +125,9 @@ impl SnapshotStore {
         let size = file.size().map_err(io_error("read", &path))?;
         match (SnapshotOrigin::decode(&header), size.checked_sub(HEADER as u64)) {
             (Some(origin), Some(received)) if received <= origin.len => {
-                Ok(Some(PartialSnapshot { store: self.clone(), group, file, origin, received }))
+                let store = self.clone();
+                let unconfirmed = received;
+                Ok(Some(PartialSnapshot { store, group, file, origin, received, unconfirmed }))
             }
             _ => self.remove_partial(group).map(|()| None),
         }
@@ -158,6 +171,9 @@ impl PartialSnapshot {
     /// Fails if the file cannot be written, for example on a full disk.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         let written = self.file.write_unhurried(bytes, HEADER as u64 + self.received);
+        if written.is_err() {
+            self.unconfirmed = self.received;
+        }
         written.map_err(io_error("write", &self.store.partial_path(self.group)))?;
         self.received += bytes.len() as u64;
         Ok(())
@@ -173,6 +189,9 @@ impl PartialSnapshot {
         let SnapshotOrigin { index, term, len, crc, .. } = self.origin;
         let header = Header { group: self.group, index, term, len, crc };
         let path = self.store.partial_path(self.group);
+        let unconfirmed = HEADER as u64..HEADER as u64 + self.unconfirmed;
+        write_again(&*self.file, unconfirmed, |file, bytes, at| file.write_unhurried(bytes, at))
+            .map_err(io_error("write", &path))?;
         let staged = self.store.stage_file(&path, self.file, &header)?;
         let reader = staged.seal(index, term)?;
         reader.verify()?;

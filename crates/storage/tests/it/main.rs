@@ -12,6 +12,7 @@ mod crash;
 #[cfg(test)]
 mod disk_matrix;
 #[cfg(test)]
+mod failed_sync;
 mod full_disk;
 #[cfg(test)]
 mod growth;

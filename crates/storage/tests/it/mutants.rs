@@ -4,12 +4,13 @@ use sim::mutants::fails;
 use sim::planted_bugs;
 use storage::mutants::{Mutant, plant};
 
-use crate::{crash, disk_matrix, full_disk};
+use crate::{crash, disk_matrix, failed_sync, full_disk};
 
 planted_bugs! { Mutant with plant;
     m01_ack_before_sync: AckBeforeSync by fails(crash::power_loss_keeps_acknowledged_writes);
     m02_no_directory_sync: NoDirectorySync by fails(crash::power_loss_keeps_acknowledged_writes);
     m03_no_sync_on_open: NoSyncOnOpen by fails(crash::recovered_batch_survives_next_power_loss);
+    m17_no_rewrite_on_open: NoRewriteOnOpen by fails(failed_sync::restart_after_failed_sync_keeps_later_writes);
     m04_retried_sync: RetriedSync by fails(full_disk::failed_sync_stops_log);
     m05_damage_cut: DamageCut by fails(disk_matrix::zeroed_middle_sector_is_corruption);
     m06_no_chain_check: NoChainCheck by fails(disk_matrix::misdirected_batch_is_detected);

@@ -22,9 +22,9 @@ fn snapshot(index: u64) -> Snapshot {
 }
 
 /// Streams a snapshot, as a state machine does.
-fn save(disk: &SimDisk, index: u64) -> Result<u64, SnapshotError> {
+fn save(store: &SnapshotStore, index: u64) -> Result<u64, SnapshotError> {
     let Snapshot { index, term, bytes } = snapshot(index);
-    open(disk).save_with(GROUP, (index, term), |body| {
+    store.save_with(GROUP, (index, term), |body| {
         bytes.chunks(10_000).try_for_each(|part| body.write_all(part))
     })
 }
@@ -39,8 +39,9 @@ fn power_loss_leaves_old_or_new_snapshot() {
         open(&disk).save(GROUP, &snapshot(1)).unwrap();
         let mut saved = 1;
         for next in 2..6 {
+            let store = open(&disk);
             disk.lose_power_at(rng.range(1..14));
-            let acknowledged = save(&disk, next).is_ok();
+            let acknowledged = save(&store, next).is_ok();
             disk.crash();
             let loaded = open(&disk).load(GROUP).unwrap().expect("there was one");
             assert_eq!(loaded, snapshot(loaded.index.0), "seed {seed}");
@@ -62,7 +63,7 @@ fn full_disk_keeps_old_snapshot() {
     let disk = SimDisk::new(1);
     open(&disk).save(GROUP, &snapshot(1)).unwrap();
     disk.set_capacity(Some(500_000));
-    let error = save(&disk, 9).unwrap_err();
+    let error = save(&open(&disk), 9).unwrap_err();
     assert!(error.is_disk_full(), "{error}");
     assert_eq!(open(&disk).load(GROUP).unwrap(), Some(snapshot(1)));
     assert_eq!(disk.files().len(), 1, "the unfinished file is gone");

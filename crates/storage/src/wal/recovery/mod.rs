@@ -8,10 +8,13 @@
 //!
 //! **Invariant:** if synced writes are missing from the end of the log, no segment is changed
 //! before the [`LossMarker`] is durable.
+//!
+//! **Invariant:** every recovered batch is on disk, also if the last process failed to sync it.
 
 pub(super) mod files;
 mod locate;
 pub(super) mod scan;
+mod tail;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -335,8 +338,8 @@ impl Recoverer {
         }
     }
 
-    /// Erases a torn batch and syncs the segment, whose content may have been only in the page
-    /// cache when the process died.
+    /// Erases a torn batch and makes the segment durable. Its last batches may have been only in the
+    /// page cache when the process died.
     fn repair_tail(
         &mut self,
         active: &ActiveSegment,
@@ -361,7 +364,13 @@ impl Recoverer {
         if mutants::is(Mutant::NoSyncOnOpen) {
             return Ok(());
         }
-        active.open.file.sync_data()?;
+        let skips_rewrite = mutants::is(Mutant::NoRewriteOnOpen);
+        let rewritten = if skips_rewrite { 0..0 } else { tail::rewrite(active, self.durable_lsn)? };
+        // The next recovery must see a torn batch again if its erasure has not reached the disk.
+        active.open.file.sync_data().inspect_err(|_| active.open.file.evict())?;
+        if scanned.corruption.is_empty() {
+            tail::verify(active, rewritten)?;
+        }
         self.file_system.sync_dir(&self.dir)
     }
 
