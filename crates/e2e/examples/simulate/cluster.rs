@@ -111,7 +111,14 @@ impl Cluster {
         self.machines[node].cut_power();
     }
 
-    /// No fault of the nemesis is a reason for a node to stop, or to refuse to start.
+    /// Returns true if the node has stopped by itself, and excuses that.
+    pub(crate) fn take_failure(&self, node: usize) -> bool {
+        let prefix = format!("{} has stopped", self.machines[node].name());
+        let mut failures = self.failures.borrow_mut();
+        failures.extract_if(.., |failure| failure.starts_with(&prefix)).count() > 0
+    }
+
+    /// Only a failed sync is a reason for a node to stop, and no fault is one to refuse to start.
     pub(crate) fn check_no_node_failed(&self) -> Check {
         let failures = self.failures.borrow();
         sim::ensure!(failures.is_empty(), "{}", failures.join("\n"));

@@ -26,6 +26,8 @@ pub(crate) enum Fault {
     /// Two nodes cannot reach each other, but both reach the rest.
     CutPair,
     SlowDisk,
+    /// An fsync fails, and the node restarts with its page cache. The machine loses power at the end.
+    FailedSync,
     ClockJump,
     /// All links between the nodes have a long round trip with jitter.
     Delay,
@@ -33,7 +35,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::PowerCut,
         Self::PowerCutOfAll,
         Self::Kill,
@@ -44,6 +46,7 @@ impl Fault {
         Self::CutInbound,
         Self::CutPair,
         Self::SlowDisk,
+        Self::FailedSync,
         Self::ClockJump,
         Self::Delay,
         Self::LimitedBandwidth,
@@ -75,8 +78,13 @@ pub(crate) async fn run(
         if matches!(fault, Fault::Isolation | Fault::CutOutbound | Fault::CutInbound) {
             progress.require_failover();
         }
-        inject(cluster, fault, victim, &mut rng).await;
+        inject(cluster, fault, victim, &mut rng).await?;
         sleep(duration).await;
+        if fault == Fault::FailedSync {
+            cluster.cut_power(victim);
+            let disk = cluster.machines[victim].disk();
+            sim::stored::check_intact(&disk).map_err(|damage| format!("{name}: {damage}"))?;
+        }
         tracing::info!(?fault, "healing");
         heal(cluster, victim);
         progress.healed();
@@ -99,7 +107,7 @@ fn neighbor(cluster: &Cluster, node: usize) -> usize {
     (node + 1) % cluster.machines.len()
 }
 
-async fn inject(cluster: &Cluster, fault: Fault, victim: usize, rng: &mut Rng) {
+async fn inject(cluster: &Cluster, fault: Fault, victim: usize, rng: &mut Rng) -> Check {
     let Cluster { world, machines, .. } = cluster;
     let machine = &machines[victim];
     let others = || machines.iter().filter(|other| other.name() != machine.name());
@@ -116,6 +124,7 @@ async fn inject(cluster: &Cluster, fault: Fault, victim: usize, rng: &mut Rng) {
             world.set_links(machine, &machines[neighbor(cluster, victim)..][..1], Link::CUT);
         }
         Fault::SlowDisk => machine.set_disk_delay(Some(millis(rng, 20..1_000))),
+        Fault::FailedSync => restart_after_failed_sync(cluster, victim, rng).await?,
         Fault::ClockJump => machine.set_clock_offset(rng.around_zero(3_600_000)),
         Fault::Delay => {
             let link = Link { delay: millis(rng, 10..50), jitter: millis(rng, 1..25), ..Link::LAN };
@@ -125,6 +134,25 @@ async fn inject(cluster: &Cluster, fault: Fault, victim: usize, rng: &mut Rng) {
             world.set_links(machine, machines, Link::megabits(rng.range(1..11)));
         }
     }
+    Ok(())
+}
+
+/// Fails one of the next syncs, and restarts the node once it has stopped. A node that can continue,
+/// as after the failed sync of a snapshot, is killed.
+async fn restart_after_failed_sync(cluster: &Cluster, victim: usize, rng: &mut Rng) -> Check {
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
+    const POLLS: usize = 100;
+    cluster.check_no_node_failed()?;
+    cluster.machines[victim].disk().fail_sync(rng.range(1..4));
+    for _ in 0..POLLS {
+        sleep(POLL_INTERVAL).await;
+        if cluster.take_failure(victim) {
+            break;
+        }
+    }
+    cluster.kill(victim);
+    cluster.start_stopped_nodes();
+    Ok(())
 }
 
 fn heal(cluster: &Cluster, victim: usize) {
