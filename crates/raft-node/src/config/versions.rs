@@ -100,7 +100,11 @@ impl Versions {
 
     /// Rejects a command that some member cannot apply.
     pub(crate) fn check(&self, command: &[u8]) -> Result<(), ProposeError> {
-        let needed = (self.commands.needed)(command);
+        self.require((self.commands.needed)(command))
+    }
+
+    /// Fails unless every member supports the command version `needed`.
+    pub(crate) fn require(&self, needed: u32) -> Result<(), ProposeError> {
         if needed == 0 {
             return Ok(());
         }

@@ -77,7 +77,7 @@ pub enum DirectoryError {
         /// The configured names that the directory does not know.
         unknown: String,
     },
-    /// A working cluster expects another directory at this node's name and address.
+    /// A running cluster expects another directory at this node's name and address.
     #[error(
         "data directory {} does not belong to the running cluster at {url}, which has a member \
          {name} at this node's address: the directory is new, restored, or from another cluster. \

@@ -5,6 +5,7 @@
 //! | Before anything is written | [`DataDir::check`] | another service, node or token; missing files |
 //! | When the log is open | [`DataDir::attach`] | the same, in a directory without a manifest |
 //! | Before the first group starts | [`DataDirGuard::verify`] | contradicting members; a copy of a running node; another cluster; a rollback |
+//! | Before a node bootstraps alone | `first_start` | an empty directory at the address of a member |
 //! | While the node runs | [`DataDirGuard::monitor`] | the same, once the peers that know are reachable |
 //!
 //! A rollback is a directory that was replaced by an older copy of itself. The peers detect it by
@@ -17,6 +18,7 @@
 mod damage;
 mod error;
 mod files;
+mod first_start;
 mod forced;
 mod metadata;
 mod monitor;

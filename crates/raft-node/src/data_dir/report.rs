@@ -104,7 +104,7 @@ impl DataDirGuard {
     }
 
     /// Fails if another cluster is working and has a member with this node's name and address. A
-    /// node that is misplaced itself has no leader or no such member, so it stops no other node.
+    /// node that is misplaced itself has no leader or no such member, so it stops no node that has data.
     async fn check_contested(
         &self,
         conflict: Conflict,
@@ -119,7 +119,9 @@ impl DataDirGuard {
         let mut members = report.summary.members.iter();
         let is_contested =
             members.any(|member| member.name == *name && !member.is_awaited && is_here(member));
-        if !report.summary.has_leader || !is_contested {
+        // The other cluster may have lost its quorum together with this node's data.
+        let is_empty = self.shared.groups.wal().groups().is_empty();
+        if !is_contested || !(report.summary.has_leader || is_empty) {
             return Ok(());
         }
         let url = conflict.url.clone();

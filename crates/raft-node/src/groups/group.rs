@@ -234,6 +234,15 @@ impl<M: StateMachine> Group<M> {
         (*self.leadership.borrow() == before).then_some(before.term)
     }
 
+    /// Checks that every member supports the command version `needed`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error with which a proposal of that version would fail.
+    pub fn require_version(&self, needed: u32) -> Result<(), ProposeError> {
+        self.shared.versions.require(needed)
+    }
+
     async fn propose_once(
         &self,
         command: Bytes,

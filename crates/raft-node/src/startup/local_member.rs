@@ -83,6 +83,9 @@ impl LocalMember {
         mut on_wait: impl FnMut(&str),
     ) -> Result<InitialMembership, LocalMemberError> {
         let initial = self.startup.initial_membership_reporting(&self.groups, &mut on_wait).await?;
+        if self.startup.may_replace_member(&initial) {
+            self.data_dir.rule_out_existing_cluster(&mut on_wait).await?;
+        }
         self.data_dir.verify(&initial, on_wait).await?;
         Ok(initial)
     }

@@ -12,6 +12,7 @@ mod local_member;
 mod rebuild;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -82,6 +83,8 @@ pub struct Startup {
     own: MemberInfo,
     /// The peer URL in `own` replaces a wildcard.
     is_peer_url_derived: bool,
+    /// The operating system has chosen the port of the peer listener.
+    has_ephemeral_port: bool,
     staged: Option<StagedRestore>,
     prepare_snapshot: PrepareSnapshot,
     complete_shares: Option<CompleteShares>,
@@ -123,6 +126,7 @@ impl Startup {
             cluster: cluster.clone(),
             own,
             is_peer_url_derived: false,
+            has_ephemeral_port: false,
             staged,
             prepare_snapshot,
             complete_shares: None,
@@ -144,6 +148,20 @@ impl Startup {
             self.is_peer_url_derived = true;
         }
         self
+    }
+
+    /// Sets the addresses of the peer listener. No cluster expects a member on a port that the
+    /// operating system has chosen, so a new single node does not wait for one there.
+    #[must_use]
+    pub fn with_peer_listener(self, configured: SocketAddr, bound: SocketAddr) -> Self {
+        Self { has_ephemeral_port: configured.port() != bound.port(), ..self }
+    }
+
+    /// Returns true if this node would bootstrap alone, at an address that a cluster may know.
+    fn may_replace_member(&self, initial: &InitialMembership) -> bool {
+        matches!(initial, InitialMembership::Met(_))
+            && self.cluster.initial_peers.len() < 2
+            && !self.has_ephemeral_port
     }
 
     /// Sets the TLS configuration for `https` peers.

@@ -33,9 +33,9 @@ pub(crate) struct TransportConfig {
     pub(crate) idle_timeout: Duration,
     /// Initial reconnect backoff. It doubles after each failure.
     pub(crate) backoff_first: Duration,
+    /// Also the backoff after a rejection. A node with an empty directory relies on this limit when
+    /// it [waits for peers](crate::data_dir) before it bootstraps alone.
     pub(crate) backoff_max: Duration,
-    /// Backoff after a rejection that needs an operator, such as a cluster or version mismatch.
-    pub(crate) backoff_mismatch: Duration,
     /// Maximum number of concurrent snapshot and backfill responses. Further requests get
     /// `Retry-After`. As many again are reserved for copies that a quorum waits for.
     pub(crate) max_snapshot_streams: usize,
@@ -63,7 +63,6 @@ impl TransportConfig {
             idle_timeout: Duration::from_secs(5),
             backoff_first: Duration::from_millis(10),
             backoff_max: Duration::from_secs(1),
-            backoff_mismatch: Duration::from_secs(10),
             max_snapshot_streams: 8,
             max_snapshot_bytes: 4 << 30,
             copy_bytes_per_second: u64::MAX,

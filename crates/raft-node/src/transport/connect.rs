@@ -118,13 +118,11 @@ impl Link {
 
     async fn wait(&mut self, error: &LinkError, url: &mut watch::Receiver<String>) {
         let config = &self.shared.config;
-        let (first, max) = match error {
-            LinkError::Status { status: StatusCode::CONFLICT, .. } => {
-                (config.backoff_mismatch, config.backoff_mismatch)
-            }
-            _ => (config.backoff_first, config.backoff_max),
+        let first = match error {
+            LinkError::Status { status: StatusCode::CONFLICT, .. } => config.backoff_max,
+            _ => config.backoff_first,
         };
-        let wait = self.backoff.next(first, max);
+        let wait = self.backoff.next(first, config.backoff_max);
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
             () = self.peer.retry.notified() => {}

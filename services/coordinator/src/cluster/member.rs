@@ -131,6 +131,7 @@ async fn open_local(
         Startup::new(&base.data_dir, GROUP, &cluster.members, &context.node, &peer_url, &url)
             .map_err(StartError::from_error)?
             .replacing_wildcard(&context.advertised_peer_address())
+            .with_peer_listener(base.peer_listen, context.peer_listen)
             .trusting(Arc::clone(&context.peer_trust))
             .preparing_snapshot(bootstrap::renew_restored);
     let host = Host {

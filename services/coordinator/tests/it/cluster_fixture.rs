@@ -99,11 +99,6 @@ impl Node {
         self.running = None;
     }
 
-    /// Waits for a fatal error of the running node, and returns it.
-    pub(crate) async fn failed(&mut self) -> String {
-        self.running.as_mut().unwrap().failed().await
-    }
-
     pub(crate) fn progress(&self) -> &Progress {
         self.running.as_ref().unwrap().context.progress()
     }

@@ -117,10 +117,29 @@ fn copied_foreign_or_wiped_directory_stops_only_that_node() {
 
         third.config.base.data_dir = "/wiped".into();
         third.config.cluster.members.initial_peers.clear();
-        third.start().await;
-        let reason = tokio::time::timeout(TIMEOUT, third.failed()).await.unwrap();
+        let reason = third.try_start().await.unwrap_err().to_string();
         assert!(reason.contains(foreign), "{reason}");
         first.put("last").await;
+    });
+}
+
+/// A container without a volume has an empty directory at every start.
+#[test]
+fn empty_member_without_initial_peers_never_starts_second_cluster() {
+    simulator::test(async |world| {
+        let [_first, mut second, mut third] = Box::pin(cluster(&world, "a")).await;
+        third.abort().await;
+        third.config.cluster.members.initial_peers.clear();
+        for attempt in 0..6 {
+            if attempt == 3 {
+                // The remaining member loses its quorum.
+                second.abort().await;
+                tokio::time::sleep(TIMEOUT).await;
+            }
+            third.config.base.data_dir = format!("/empty-{attempt}").into();
+            let reason = third.try_start().await.unwrap_err().to_string();
+            assert!(reason.contains("does not belong to the running cluster"), "{reason}");
+        }
     });
 }
 
