@@ -1,5 +1,7 @@
 //! The errors of coordinator operations, and their mapping to problem details.
 
+use std::time::Duration;
+
 use api::problem::Code;
 use chassis::auth::{missing_permission, unauthenticated};
 use chassis::problem::Problem;
@@ -98,6 +100,10 @@ impl From<Failure> for Problem {
             Failure::NotRepeated(RepeatError::OtherRequest) => Code::IdempotencyMismatch,
             Failure::NotRepeated(RepeatError::AnswerTooLarge { revision }) => {
                 return Self::from_error(Code::Conflict, &failure).with("revision", revision.0);
+            }
+            Failure::NotRepeated(RepeatError::Full { retry_after_ms }) => {
+                let wait = Duration::from_millis(retry_after_ms.max(1));
+                return Self::from_error(Code::LimitReached, &failure).retry_after(wait);
             }
             Failure::Denied(Denied::Forbidden) => match missing_permission() {
                 Some(missing) => return Self::new(Code::Forbidden, missing),

@@ -677,6 +677,18 @@ impl<'a> Change<'a> {
         }
     }
 
+    /// Runs a transaction through the log even if it only reads, so that its key is stored.
+    pub(crate) async fn logged_txn(self, txn: Txn) -> Result<TxnResult, CommandError<TxnError>> {
+        self.metrics().count_txn(&txn);
+        let Outcome { reply, mut reads, .. } = self.execute(Command::Txn(txn)).await?;
+        let Reply::Txn(result) = reply else { unexpected(&reply) };
+        let mut result = result.map_err(CommandError::Refused)?;
+        if !reads.is_complete() {
+            reads.complete(&mut result);
+        }
+        Ok(result)
+    }
+
     /// Drops history before `revision`.
     pub async fn compact(
         self,
@@ -763,6 +775,10 @@ impl<'a> Change<'a> {
     }
 
     async fn execute(self, command: Command) -> Result<Outcome, Failure> {
+        if self.request.is_some() && !self.coordinator.inner.shared_store.keeps_keys() {
+            // Boxed, because few commands get here and the future of each would grow.
+            Box::pin(self.coordinator.keep_keys()).await?;
+        }
         let command = match self.request {
             Some(request) => Command::Once { request, command: Box::new(command) },
             None => command,

@@ -1,13 +1,44 @@
-//! Proposes [`NodeCommand`]s, which need every member to support command version 9.
+//! Proposes [`NodeCommand`]s, which need every member to support command version 9 or 10.
+
+use std::time::Duration;
 
 use bytes::Bytes;
+use raft_node::ProposeError;
 
 use super::{Coordinator, SpaceUse, unexpected};
 use crate::error::{CommandError, Failure};
 use crate::store::{Lease, LeaseId, LeaseNotFound, NodeCommand, Reply, Request};
 use crate::trace;
 
+/// The poll interval and the number of polls while a node that has just started reads its members.
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const VERSION_POLLS: usize = 100;
+
 impl Coordinator {
+    /// Returns true if every member supports the command version `needed`.
+    pub(crate) async fn members_support(&self, needed: u8) -> Result<bool, Failure> {
+        for _ in 0..VERSION_POLLS {
+            match self.inner.group.require_version(needed.into()) {
+                Ok(()) => return Ok(true),
+                Err(ProposeError::Outdated { .. }) => return Ok(false),
+                Err(_) => tokio::time::sleep(VERSION_POLL_INTERVAL).await,
+            }
+        }
+        Err(Failure::NoLeader)
+    }
+
+    /// Makes idempotency keys last for their window, unless a member cannot apply that yet.
+    pub(super) async fn keep_keys(&self) -> Result<(), Failure> {
+        let command = NodeCommand::KeepKeys;
+        if !self.members_support(command.version()).await? {
+            return Ok(());
+        }
+        match self.propose_as_node(command).await {
+            Ok(_) | Err(Failure::Outdated { .. }) => Ok(()),
+            Err(failure) => Err(failure),
+        }
+    }
+
     /// Renews a lease, and changes its TTL to `ttl_seconds` if that is given.
     ///
     /// While a member cannot apply that change, the lease is renewed with its current TTL, which
@@ -60,8 +91,8 @@ impl Coordinator {
     async fn propose_as_node(&self, command: NodeCommand) -> Result<Reply, Failure> {
         let space = match command {
             NodeCommand::RenewWithTtl { .. } => SpaceUse::Little,
-            // An operator must be able to replace a member whose disk is full.
-            NodeCommand::SwapProgress { .. } => SpaceUse::Frees,
+            // On a full disk, an operator must be able to replace a member and to delete keys.
+            NodeCommand::SwapProgress { .. } | NodeCommand::KeepKeys => SpaceUse::Frees,
         };
         let encoded = command.encode(self.stamp(self.surcharge_bytes()));
         let span = trace::node_command(&command);

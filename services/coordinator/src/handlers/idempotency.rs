@@ -30,6 +30,7 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(api::headers::IDEMPO
 pub(super) struct IdempotencyKey {
     /// Makes the request safe to retry: for 5 minutes, a retry with the same key returns the first
     /// result instead of being applied again. 1 to 255 bytes. Keys are scoped to the caller.
+    /// While the memory for keys is full, a request with a new key fails with 429.
     #[param(rename = "Idempotency-Key", nullable = false)]
     key: Option<String>,
 }

@@ -225,7 +225,7 @@ impl Attempt<'_> {
 
     async fn has_announced_older_version(&self, node: NodeId) -> bool {
         let members = self.app.members().list().await.unwrap_or_default();
-        let older_versions = 1..u32::from(NodeCommand::VERSION);
+        let older_versions = 1..u32::from(NodeCommand::FIRST_VERSION);
         members.member(node).is_some_and(|member| older_versions.contains(&member.info.commands))
     }
 

@@ -244,7 +244,7 @@ pub(super) async fn register(
     let entry = if options.is_plain() {
         registry::register(app.coordinator().once(idempotency), &name, &body).await?
     } else {
-        instance_write::replace(&app, &name, &options, &body).await?
+        instance_write::replace(&app, &name, &options, &body, idempotency.as_ref()).await?
     };
     Ok(represent(name, entry, &body))
 }
@@ -284,22 +284,24 @@ fn registration(name: &InstanceName, body: &Replacement) -> Result<RegisterReque
     request_body(content = Object, content_type = "application/merge-patch+json",
         description = "The fields of `RegisterRequest` to change.",
         example = json!({"tags": ["v2"], "meta": {"zone": "b"}})),
-    params(ServicePath, InstancePath),
+    params(ServicePath, InstancePath, IdempotencyKey),
     responses(
         (status = 200, body = Registered, description = "The registration was updated."),
         (status = 400, description = "The patch or the resulting registration is invalid."),
         InstanceNotFound,
         (status = 409, description = "`conflict`: other clients kept changing the instance."),
         (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn update(
     Authenticated(app): Authenticated,
     Path((service, instance)): Path<(String, String)>,
     options: WriteOptions,
-    patch: MergePatch,
+    Idempotent(idempotency, patch): Idempotent<MergePatch>,
 ) -> Result<Representation, Problem> {
     let name = instance_name(service, instance)?;
-    instance_write::update(&app, name, &options, &|current| patch.apply(&current)).await
+    let edit = |current: RegisterRequest| patch.apply(&current);
+    instance_write::update(&app, name, &options, &edit, idempotency.as_ref()).await
 }
 
 impl From<RegistryError> for Problem {
@@ -352,7 +354,9 @@ async fn change_check_ttl(app: &App, name: &InstanceName, ttl_seconds: u64) -> R
         }
         Ok(request)
     };
-    instance_write::update(app, name.clone(), &WriteOptions::default(), &set_ttl).await.map(drop)
+    instance_write::update(app, name.clone(), &WriteOptions::default(), &set_ttl, None)
+        .await
+        .map(drop)
 }
 
 /// Deregister an instance
@@ -373,7 +377,7 @@ pub(super) async fn deregister(
     let revision = if options.is_plain() {
         registry::deregister(app.coordinator().once(idempotency), &name).await?
     } else {
-        instance_write::deregister(&app, &name, &options).await?
+        instance_write::deregister(&app, &name, &options, idempotency.as_ref()).await?
     };
     Ok(Json(DeleteReply { revision: revision.0, deleted: 1 }))
 }

@@ -4,11 +4,13 @@
 //! instances that send heartbeats, and decodes the keys.
 
 mod probe;
+mod swap;
 mod update;
 mod validate;
 
 pub(crate) use probe::probe_definition;
-pub(crate) use update::{try_deregister, try_replace, try_update};
+pub(crate) use swap::SwapOutcome;
+pub(crate) use update::{try_deregister, try_keep, try_replace, try_update};
 pub(crate) use validate::validate;
 
 use api::coordinator::latest::{CheckRequest, Instance, Probe, RegisterRequest};
@@ -244,22 +246,12 @@ pub(crate) async fn put_if(
     lease: Option<LeaseId>,
 ) -> Result<Option<Revision>, CommandError<TxnError>> {
     let put = Put { key: key.clone(), value: Some(value), lease, previous: false };
-    write_if(coordinator, key, expected, Op::Put(put)).await
-}
-
-/// Executes `write` if the key's mod revision is still `expected`, which is 0 for a missing key.
-async fn write_if(
-    coordinator: &Coordinator,
-    key: Bytes,
-    expected: Revision,
-    write: Op,
-) -> Result<Option<Revision>, CommandError<TxnError>> {
     let unchanged = Compare {
         range: KeyRange::One(key),
         relation: Relation::Equal,
         operand: Operand::Mod(expected.0.cast_signed()),
     };
-    let txn = Txn { compares: vec![unchanged], success: vec![write], failure: vec![] };
+    let txn = Txn { compares: vec![unchanged], success: vec![Op::Put(put)], failure: vec![] };
     let result = coordinator.txn(txn).await?;
     Ok(result.succeeded.then_some(result.revision))
 }

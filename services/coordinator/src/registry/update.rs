@@ -9,15 +9,16 @@ use bytes::Bytes;
 use chassis::extract::decode_json;
 use serde_json::{Map, Value, json};
 
+use super::swap::{Swap, SwapOutcome};
 use super::{
     InstanceName, RegistryError, authorize_spelling, encode, instance, is_probed, own_lease,
-    put_if, request_of, ttl_seconds, write_if,
+    request_of, ttl_seconds,
 };
 use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure};
 use crate::store::{
-    Delete, Granted, KeyRange, LeaseId, Op, Permission, PermissionKind, Record, Registered,
-    Revision, Subject, TxnError,
+    Delete, Granted, KeyRange, LeaseId, Op, Permission, PermissionKind, Put, Record, Registered,
+    Request, Revision, Subject, TxnError,
 };
 
 /// Replaces the settings of `current`, which was read from `record`, with those in `new`. Returns
@@ -27,12 +28,13 @@ pub(crate) async fn try_update(
     record: &Record,
     current: &Instance,
     new: &RegisterRequest,
+    request: Option<&Request>,
 ) -> Result<Option<Registered>, RegistryError> {
     let key = record.key.to_bytes();
     let writer = writer_for(coordinator, &key).await?;
     let old = request_of(current.clone());
     let Some(value) = updated_value(record, current.status, &old, new) else {
-        return Ok(Some(Registered { revision: record.mod_revision, lease: record.lease }));
+        return try_keep(coordinator, record, request).await;
     };
     let old_ttl = ttl_seconds(&old);
     let new_ttl = ttl_seconds(new);
@@ -42,15 +44,36 @@ pub(crate) async fn try_update(
         Some(ttl_seconds) => Some(grant(coordinator, ttl_seconds).await?),
         None => Some(LeaseId::NONE),
     };
-    let revision = swapped(put_if(&writer, key, record.mod_revision, value, new_lease).await)?;
-    match (new_lease, revision) {
+    let write = Some(put(key.clone(), value, new_lease));
+    let swap = Swap { key, expected: record.mod_revision, write, request };
+    let outcome = swapped(swap.run(&writer).await)?;
+    match (new_lease, &outcome) {
         (Some(unused), None) => revoke_if_empty(coordinator, unused).await,
         // Without a TTL check, the old lease belongs to the client and not to the registration.
         (Some(_), Some(_)) if old_ttl.is_some() => revoke_if_empty(coordinator, record.lease).await,
         _ => {}
     }
-    let lease = new_lease.unwrap_or(record.lease);
-    Ok(revision.map(|revision| Registered { revision, lease }))
+    Ok(outcome.as_ref().map(SwapOutcome::registered))
+}
+
+/// Completes a request that changes nothing. Its idempotency key is stored, so that a retry cannot undo a
+/// later write. Returns `None` if the key has changed since `record` was read.
+pub(crate) async fn try_keep(
+    coordinator: &Coordinator,
+    record: &Record,
+    request: Option<&Request>,
+) -> Result<Option<Registered>, RegistryError> {
+    if request.is_none() {
+        return Ok(Some(Registered { revision: record.mod_revision, lease: record.lease }));
+    }
+    let key = record.key.to_bytes();
+    let writer = writer_for(coordinator, &key).await?;
+    let swap = Swap { key, expected: record.mod_revision, write: None, request };
+    Ok(swapped(swap.run(&writer).await)?.as_ref().map(SwapOutcome::registered))
+}
+
+fn put(key: Bytes, value: Bytes, lease: Option<LeaseId>) -> Op {
+    Op::Put(Put { key, value: Some(value), lease, previous: false })
 }
 
 /// Registers an instance as [`register`](super::register) does, but with a new lease. Returns `None` if the key
@@ -60,6 +83,7 @@ pub(crate) async fn try_replace(
     name: &InstanceName,
     record: Option<&Record>,
     new: &RegisterRequest,
+    request: Option<&Request>,
 ) -> Result<Option<Registered>, RegistryError> {
     authorize_spelling(coordinator, &name.service).await?;
     let writer = writer_for(coordinator, &name.key()).await?;
@@ -71,32 +95,35 @@ pub(crate) async fn try_replace(
     };
     let expected = record.map_or(Revision(0), |record| record.mod_revision);
     let value = encode(new, current).into();
-    let revision = swapped(put_if(&writer, name.key(), expected, value, Some(lease)).await)?;
-    revoke_if_empty(coordinator, if revision.is_some() { old_lease } else { lease }).await;
-    Ok(revision.map(|revision| Registered { revision, lease }))
+    let write = Some(put(name.key(), value, Some(lease)));
+    let outcome = swapped(Swap { key: name.key(), expected, write, request }.run(&writer).await)?;
+    revoke_if_empty(coordinator, if outcome.is_some() { old_lease } else { lease }).await;
+    Ok(outcome.as_ref().map(SwapOutcome::registered))
 }
 
 /// Removes an instance. Returns `None` if the key has changed since `record` was read.
 pub(crate) async fn try_deregister(
     coordinator: &Coordinator,
     record: &Record,
+    request: Option<&Request>,
 ) -> Result<Option<Revision>, RegistryError> {
     let key = record.key.to_bytes();
     let writer = writer_for(coordinator, &key).await?;
     let delete = Op::Delete(Delete { range: KeyRange::One(key.clone()), previous: false });
-    let revision = swapped(write_if(&writer, key, record.mod_revision, delete).await)?;
+    let swap = Swap { key, expected: record.mod_revision, write: Some(delete), request };
+    let revision = swapped(swap.run(&writer).await)?.map(|outcome| outcome.revision);
     if revision.is_some() {
         revoke_if_empty(coordinator, own_lease(instance(record).as_ref())).await;
     }
     Ok(revision)
 }
 
-/// Returns the revision of a compare-and-swap, or `None` if it should be retried.
+/// Returns the outcome of a compare-and-swap, or `None` if it should be retried.
 fn swapped(
-    result: Result<Option<Revision>, CommandError<TxnError>>,
-) -> Result<Option<Revision>, RegistryError> {
+    result: Result<Option<SwapOutcome>, CommandError<TxnError>>,
+) -> Result<Option<SwapOutcome>, RegistryError> {
     match result {
-        Ok(revision) => Ok(revision),
+        Ok(outcome) => Ok(outcome),
         // The new lease expired before it was attached.
         Err(CommandError::Refused(TxnError::LeaseNotFound(_))) => Ok(None),
         // The write may still be applied, so a new lease is left to expire.
@@ -155,6 +182,13 @@ fn updated_value(
     };
     if is_probed(old) && !is_probed(new) {
         fields.remove("reason");
+    }
+    // An instance of the Consul API without an address of its own follows the address of its node.
+    if *address != old.address
+        && let Some(is_implied) =
+            fields.get_mut("consul").and_then(|consul| consul.get_mut("is_address_implied"))
+    {
+        *is_implied = Value::Bool(false);
     }
     Some(Value::Object(fields).to_string().into())
 }

@@ -48,6 +48,8 @@ struct Inner {
     cluster_id: AtomicU64,
     /// Mirrors the store, because every request reads it.
     auth_enabled: Arc<AtomicBool>,
+    /// Mirrors the store, because every request with an idempotency key reads it.
+    keeps_keys: AtomicBool,
     /// The timestamp of the last command.
     now_ms: AtomicU64,
     used_bytes: AtomicU64,
@@ -89,6 +91,7 @@ impl SharedStore {
             state: Mutex::default(),
             cluster_id: AtomicU64::default(),
             auth_enabled: Arc::default(),
+            keeps_keys: AtomicBool::default(),
             now_ms: AtomicU64::default(),
             used_bytes: AtomicU64::default(),
             surcharge_bytes: AtomicU64::default(),
@@ -194,6 +197,10 @@ impl SharedStore {
         self.0.auth_enabled.load(Relaxed)
     }
 
+    pub(crate) fn keeps_keys(&self) -> bool {
+        self.0.keeps_keys.load(Relaxed)
+    }
+
     /// Returns the flag that [`Self::is_auth_enabled`] reads.
     pub(crate) fn auth_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.0.auth_enabled)
@@ -227,6 +234,7 @@ impl Inner {
     fn update_mirrors(&self, store: &Store) {
         self.cluster_id.store(store.cluster_id(), Relaxed);
         self.auth_enabled.store(store.auth.is_enabled(), Relaxed);
+        self.keeps_keys.store(store.requests.keeps_keys(), Relaxed);
         self.now_ms.store(store.now_ms(), Relaxed);
         self.used_bytes.store(store.used_bytes(), Relaxed);
         self.surcharge_bytes.store(store.surcharge_bytes(), Relaxed);

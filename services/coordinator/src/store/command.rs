@@ -8,7 +8,7 @@
 //! if every member supports that version. Version 5 has the layout of version 2. No command has
 //! version 3 or 4: see `bootstrap::SALT_VERSION` and `config::OWNER`. Versions 6 and 8 are those
 //! of [`ConsulCommand`](super::consul::ConsulCommand), which has a layout of its own, as have
-//! version 7, a put with a TTL (see `key_ttl`), and version 9, a [`NodeCommand`](super::NodeCommand).
+//! version 7, a put with a TTL (see `key_ttl`), and versions 9 and 10, a [`NodeCommand`](super::NodeCommand).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -259,6 +259,7 @@ impl Command {
                 &(super::consul::FIRST_VERSION
                 | super::key_ttl::VERSION
                 | super::consul::VERSION
+                | super::node_command::FIRST_VERSION
                 | Self::VERSION),
                 _,
             )) => Err(DecodeError::Malformed(postcard::Error::DeserializeBadEnum)),

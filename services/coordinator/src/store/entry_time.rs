@@ -77,7 +77,9 @@ impl TimedCommand {
                 take::<ConsulAuthor>(&mut rest)?;
                 AnyCommand::Consul(take(&mut rest)?)
             }
-            node_command::VERSION => AnyCommand::Node(take(&mut rest)?),
+            node_command::FIRST_VERSION | node_command::VERSION => {
+                AnyCommand::Node(take(&mut rest)?)
+            }
             _ => {
                 let (_, _, command) = Command::decode_with_author(payload)?;
                 return Ok(Self { stamp, time: None, command: AnyCommand::Store(command) });
@@ -109,6 +111,7 @@ mod tests {
             Command::Tick.encode_with_ttl(STAMP, Author::Certificate("alice"), 3),
             ConsulCommand::Expire.encode(STAMP, &ConsulAuthor::Caller(Caller::Node)),
             renew.encode(STAMP),
+            NodeCommand::KeepKeys.encode(STAMP),
         ] {
             let timed = TIME.append_to(untimed.clone());
             assert_eq!(timed[untimed.len()..], [0, 0x50, 0x5c, 0x18, 0xa3, 1, 0, 0x80]);

@@ -4,13 +4,18 @@
 //! concurrent duplicates, restarts and leader changes. Only successful commands are cached. A
 //! rejected one has changed nothing, so its retry may be executed.
 //!
-//! **Invariant:** a key identifies one request for [`REQUEST_WINDOW_MS`], unless the cache exceeds
-//! [`MAX_REQUESTS`] or [`MAX_REQUEST_BYTES`] and evicts its oldest entries early.
+//! Two budgets bound the memory. Large results share [`MAX_RESULT_BYTES`], beyond which the largest
+//! is dropped and its key stays. The keys with their small results share a part of the quota, beyond
+//! which a request with a new key is rejected.
+//!
+//! **Invariant:** a key identifies one request for [`REQUEST_WINDOW_MS`]. The exception is a log before
+//! its [`KeepKeys`](super::NodeCommand::KeepKeys), which must replay as on members without that command.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::compaction::Compacted;
@@ -25,10 +30,18 @@ use super::{Reply, Revoked};
 
 /// The time for which a reply stays cached, in milliseconds.
 pub const REQUEST_WINDOW_MS: u64 = 300_000;
-/// Maximum number of cached replies.
-pub const MAX_REQUESTS: usize = 100_000;
-/// Maximum total size of the cached replies.
-pub const MAX_REQUEST_BYTES: u64 = 32 << 20;
+/// Maximum total size of the cached results above [`SMALL_RESULT_BYTES`].
+const MAX_RESULT_BYTES: u64 = 32 << 20;
+/// A result of at most this size stays for as long as its key.
+const SMALL_RESULT_BYTES: u64 = 1 << 10;
+/// The keys may take the quota divided by this, and at least [`MIN_KEY_BYTES`].
+const QUOTA_SHARE: u64 = 4;
+const MIN_KEY_BYTES: u64 = 32 << 20;
+/// Maximum number of expired keys that one command evicts, which bounds its duration.
+const EXPIRY_STEP: usize = 256;
+/// The limits beyond which a log before its `KeepKeys` evicts the oldest keys.
+const EVICTING_MAX_KEYS: usize = 100_000;
+const EVICTING_MAX_BYTES: u64 = 32 << 20;
 /// For a larger reply, the cache records only that the request was applied.
 pub(super) const MAX_REPLY_BYTES: u64 = 1 << 20;
 
@@ -44,7 +57,7 @@ pub struct Request {
     pub fingerprint: u128,
 }
 
-/// The reason why a known idempotency key does not get its original reply.
+/// The reason why a request with an idempotency key is neither executed nor gets its original reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RepeatError {
     #[error(
@@ -57,6 +70,14 @@ pub enum RepeatError {
          to cache; read the keys instead"
     )]
     AnswerTooLarge { revision: Revision },
+    #[error(
+        "the request was not applied, because the idempotency keys of the last 5 minutes have \
+         reached their memory limit; retry later, or raise quota_bytes"
+    )]
+    Full {
+        /// The time until the oldest key expires.
+        retry_after_ms: u64,
+    },
 }
 
 /// A successful [`Reply`], reduced to the data that a response needs.
@@ -86,6 +107,12 @@ pub struct Requests {
     by_key: OrdMap<Bytes, (u64, Arc<CacheEntry>)>,
     by_number: OrdMap<u64, Bytes>,
     bytes: u64,
+    /// The size and the insertion number of each result that may be dropped. The last goes first.
+    large_results: OrdSet<(u64, Reverse<u64>)>,
+    /// The part of `bytes` that those results take.
+    result_bytes: u64,
+    /// True if no key is evicted within its window.
+    pub(super) keeps_keys: bool,
 }
 
 impl Requests {
@@ -99,15 +126,31 @@ impl Requests {
         self.by_key.is_empty()
     }
 
-    /// Returns the size that counts against [`MAX_REQUEST_BYTES`].
+    /// Returns the estimated memory of the keys and their results.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
+    /// Returns true once the log has had a [`KeepKeys`](super::NodeCommand::KeepKeys).
+    pub(crate) const fn keeps_keys(&self) -> bool {
+        self.keeps_keys
+    }
+
+    /// Fails if there is no capacity for another key.
+    pub(super) fn admit(&self, quota_bytes: u64, now_ms: u64) -> Result<(), RepeatError> {
+        let limit = (quota_bytes / QUOTA_SHARE).max(MIN_KEY_BYTES);
+        match self.oldest() {
+            Some(oldest) if self.keeps_keys && self.bytes - self.result_bytes >= limit => {
+                Err(RepeatError::Full { retry_after_ms: oldest.until_ms.saturating_sub(now_ms) })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the reply for a retry, if the key is known.
-    pub(super) fn lookup(&self, request: &Request) -> Option<Reply> {
-        let (_, first) = self.by_key.get(&request.key)?;
+    pub(crate) fn lookup(&self, request: &Request, now_ms: u64) -> Option<Reply> {
+        let first = self.unexpired(&request.key, now_ms)?;
         Some(if first.request.fingerprint == request.fingerprint {
             first.cached.reply()
         } else {
@@ -163,15 +206,40 @@ impl Requests {
     }
 
     fn insert_cached(&mut self, request: Request, cached: CachedReply, now_ms: u64) {
+        // The key may still have an expired entry.
+        self.evict(&request.key);
         self.push(CacheEntry { request, until_ms: now_ms + REQUEST_WINDOW_MS, cached });
-        while self.len() > MAX_REQUESTS || self.bytes > MAX_REQUEST_BYTES {
-            self.evict_oldest();
+        if self.keeps_keys {
+            while self.result_bytes > MAX_RESULT_BYTES {
+                self.drop_largest_result();
+            }
+        } else {
+            while self.len() > EVICTING_MAX_KEYS || self.bytes > EVICTING_MAX_BYTES {
+                self.evict_oldest();
+            }
         }
     }
 
-    /// Evicts the entries whose window has passed.
+    /// Replaces the largest result, or the oldest of equal ones, with the fact that it was applied.
+    fn drop_largest_result(&mut self) {
+        let (size, Reverse(number)) = self.large_results.remove_max().expect("over the limit");
+        let key = &self.by_number[&number];
+        let (_, entry) = self.by_key.get_mut(key).expect("both maps have the same entries");
+        let CachedReply::Txn(result) = &entry.cached else { unreachable!("only these are large") };
+        let cached = CachedReply::TooLarge { revision: result.revision };
+        let request = entry.request.clone();
+        *entry = Arc::new(CacheEntry { request, until_ms: entry.until_ms, cached });
+        self.bytes -= size;
+        self.result_bytes -= size;
+    }
+
+    /// Evicts entries whose window has passed.
     pub(super) fn expire(&mut self, now_ms: u64) {
-        while self.oldest().is_some_and(|oldest| oldest.until_ms <= now_ms) {
+        let step = if self.keeps_keys { EXPIRY_STEP } else { usize::MAX };
+        for _ in 0..step {
+            if self.oldest().is_none_or(|oldest| oldest.until_ms > now_ms) {
+                break;
+            }
             self.evict_oldest();
         }
     }
@@ -196,6 +264,10 @@ impl Requests {
         let key = entry.request.key.clone();
         let number = self.by_number.get_max().map_or(0, |(number, _)| number + 1);
         self.bytes += entry.cost();
+        if let Some(size) = entry.cached.droppable_bytes() {
+            self.large_results.insert((size, Reverse(number)));
+            self.result_bytes += size;
+        }
         self.by_number.insert(number, key.clone());
         self.by_key.insert(key, (number, Arc::new(entry)));
     }
@@ -219,6 +291,10 @@ impl Requests {
         if let Some((number, evicted)) = self.by_key.remove(key) {
             self.by_number.remove(&number);
             self.bytes -= evicted.cost();
+            if let Some(size) = evicted.cached.droppable_bytes() {
+                self.large_results.remove(&(size, Reverse(number)));
+                self.result_bytes -= size;
+            }
         }
     }
 
@@ -309,6 +385,13 @@ impl CachedReply {
         }
     }
 
+    /// Returns the size of a result that may be dropped. Progress, which has revision 0, may not.
+    fn droppable_bytes(&self) -> Option<u64> {
+        let Self::Txn(result) = self else { return None };
+        let size = txn_cost(result);
+        (size > SMALL_RESULT_BYTES && result.revision != Revision(0)).then_some(size)
+    }
+
     fn cost(&self) -> u64 {
         match self {
             Self::Txn(result) => txn_cost(result),
@@ -383,13 +466,13 @@ mod tests {
     fn key_identifies_one_request_until_window_passes() {
         let mut requests = Requests::default();
         requests.insert(request("a", 1), &revoked(5), NOW);
-        assert_eq!(requests.lookup(&request("a", 1)), Some(revoked(5)));
+        assert_eq!(requests.lookup(&request("a", 1), NOW.ms), Some(revoked(5)));
         let other = Some(Reply::NotRepeated(RepeatError::OtherRequest));
-        assert_eq!(requests.lookup(&request("a", 2)), other);
+        assert_eq!(requests.lookup(&request("a", 2), NOW.ms), other);
         requests.expire(NOW.ms + REQUEST_WINDOW_MS - 1);
         assert_eq!(requests.len(), 1);
         requests.expire(NOW.ms + REQUEST_WINDOW_MS);
-        assert_eq!((requests.lookup(&request("a", 1)), requests.bytes()), (None, 0));
+        assert_eq!((requests.lookup(&request("a", 1), NOW.ms), requests.bytes()), (None, 0));
     }
 
     #[test]
@@ -401,25 +484,71 @@ mod tests {
     }
 
     #[test]
-    fn entry_count_is_limited() {
+    fn log_without_keep_keys_limits_entry_count() {
         let mut requests = Requests::default();
-        for key in 0..MAX_REQUESTS + 10 {
+        for key in 0..EVICTING_MAX_KEYS + 10 {
             requests.insert(request(key, 1), &revoked(5), NOW);
         }
-        assert_eq!(requests.len(), MAX_REQUESTS);
-        assert_eq!(requests.lookup(&request(9, 1)), None);
-        assert!(requests.lookup(&request(10, 1)).is_some());
+        assert_eq!(requests.len(), EVICTING_MAX_KEYS);
+        assert_eq!(requests.lookup(&request(9, 1), NOW.ms), None);
+        assert!(requests.lookup(&request(10, 1), NOW.ms).is_some());
     }
 
     #[test]
-    fn size_limit_evicts_oldest_first() {
+    fn log_without_keep_keys_evicts_oldest_first() {
         let mut requests = Requests::default();
         for key in 0..100 {
             requests.insert(request(key, 1), &read(900 << 10), NOW);
         }
-        assert!(requests.bytes() <= MAX_REQUEST_BYTES);
+        assert!(requests.bytes() <= EVICTING_MAX_BYTES);
         assert!((30..40).contains(&requests.len()), "{}", requests.len());
-        assert!(requests.lookup(&request(99, 1)).is_some());
+        assert!(requests.lookup(&request(99, 1), NOW.ms).is_some());
+    }
+
+    fn keeping() -> Requests {
+        Requests { keeps_keys: true, ..Requests::default() }
+    }
+
+    #[test]
+    fn largest_results_are_dropped_and_all_keys_stay() {
+        let mut requests = keeping();
+        requests.insert(request("small", 1), &read(10), NOW);
+        requests.insert(request("medium", 1), &read(10 << 10), NOW);
+        let progress = Bytes::from(vec![1; 950 << 10]);
+        requests.swap_progress(request("member", 1), None, Some(progress.clone()), NOW.ms);
+        for key in 0..100 {
+            requests.insert(request(key, 1), &read(900 << 10), NOW);
+        }
+        assert_eq!(requests.len(), 103);
+        assert!(requests.bytes() < MAX_RESULT_BYTES + (1 << 20));
+        let dropped = Reply::NotRepeated(RepeatError::AnswerTooLarge { revision: Revision(2) });
+        for (key, expected) in [
+            ("small", read(10)),
+            ("medium", read(10 << 10)),
+            ("0", dropped),
+            ("99", read(900 << 10)),
+        ] {
+            assert!(requests.lookup(&request(key, 1), NOW.ms) == Some(expected), "{key}");
+        }
+        assert!(requests.progress(&request("member", 1), NOW.ms) == Ok(Some(progress)));
+        requests.expire(NOW.ms + REQUEST_WINDOW_MS);
+        assert_eq!((requests.bytes, requests.result_bytes), (0, 0));
+    }
+
+    #[test]
+    fn expired_key_that_awaits_eviction_can_be_used_again() {
+        let mut requests = keeping();
+        for key in 0..=EXPIRY_STEP {
+            requests.insert(request(key, 1), &revoked(5), NOW);
+        }
+        let later = AppliedAt { ms: NOW.ms + REQUEST_WINDOW_MS, ..NOW };
+        requests.expire(later.ms);
+        assert_eq!(requests.len(), 1);
+        assert_eq!(requests.lookup(&request(EXPIRY_STEP, 2), later.ms), None);
+        requests.insert(request(EXPIRY_STEP, 2), &revoked(6), later);
+        requests.expire(later.ms);
+        assert_eq!(requests.lookup(&request(EXPIRY_STEP, 2), later.ms), Some(revoked(6)));
+        assert_eq!(requests.image().len(), 1);
     }
 
     #[test]
@@ -427,7 +556,7 @@ mod tests {
         let mut requests = Requests::default();
         requests.insert(request("a", 1), &read(1 << 20), NOW);
         let expected = Reply::NotRepeated(RepeatError::AnswerTooLarge { revision: Revision(7) });
-        assert_eq!(requests.lookup(&request("a", 1)), Some(expected));
+        assert_eq!(requests.lookup(&request("a", 1), NOW.ms), Some(expected));
         assert!(requests.bytes() < 1000);
     }
 

@@ -61,9 +61,7 @@ pub use command::{AlarmKind, Command, DecodeError, Stamp};
 pub use compaction::Compacted;
 pub(crate) use entry_time::{AnyCommand, EntryTime, TimedCommand};
 pub use hash::KeysHash;
-pub use idempotency::{
-    MAX_REQUEST_BYTES, MAX_REQUESTS, REQUEST_WINDOW_MS, RepeatError, Request, Requests,
-};
+pub use idempotency::{REQUEST_WINDOW_MS, RepeatError, Request, Requests};
 pub use ids::{KeyRange, LeaseId, Revision};
 pub use key::Key;
 pub(crate) use key_ttl::LoggedCommand;
@@ -123,7 +121,7 @@ pub enum Reply {
     Register(Result<Registered, GrantError>),
     Deregister(Deregistered),
     Enqueue(Result<Waiter, EnqueueError>),
-    /// The idempotency key is known, but the original reply cannot be returned.
+    /// The request has an idempotency key, and can neither be executed nor get its original reply.
     NotRepeated(RepeatError),
     Auth(Result<(), AuthError>),
     /// The caller lacks permission, or the CORRUPT alarm blocks writes.
@@ -229,6 +227,9 @@ impl Store {
         let LoggedCommand { stamp, author, command, ttl_seconds } = logged;
         let paused_ms = stamp.now_ms.saturating_sub(self.now_ms);
         self.now_ms = self.now_ms.max(stamp.now_ms);
+        if self.requests.keeps_keys {
+            self.requests.expire(self.now_ms);
+        }
         if let Err(denied) = self.authorize(author, &command) {
             return Reply::Denied(denied);
         }
@@ -250,8 +251,11 @@ impl Store {
         command: Command,
     ) -> Reply {
         self.requests.expire(self.now_ms);
-        if let Some(first) = self.requests.lookup(&request) {
+        if let Some(first) = self.requests.lookup(&request, self.now_ms) {
             return first;
+        }
+        if let Err(full) = self.requests.admit(execution.stamp.quota_bytes, self.now_ms) {
+            return Reply::NotRepeated(full);
         }
         let reply = self.execute(execution, command);
         let now = AppliedAt { ms: self.now_ms, revision: self.revision() };

@@ -1,8 +1,7 @@
 //! Commands that the proposing node has authorized, and that [`Command`](super::Command) cannot
 //! express because it is released.
 //!
-//! Layout: the version byte 9, then the postcard encoding of the stamp and the command. Snapshots
-//! need no new format for their effects.
+//! Layout: the version byte 9 or 10, then the postcard encoding of the stamp and the command.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,8 +11,9 @@ use super::idempotency::Request;
 use super::ids::LeaseId;
 use super::{Reply, Store};
 
-/// The command version of a [`NodeCommand`].
-pub(super) const VERSION: u8 = 9;
+/// The oldest and the newest command version of a [`NodeCommand`].
+pub(super) const FIRST_VERSION: u8 = 9;
+pub(super) const VERSION: u8 = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum NodeCommand {
@@ -22,28 +22,38 @@ pub(crate) enum NodeCommand {
     /// Compare-and-swap on the progress of a request that is executed outside the store, such as a
     /// membership change. The idempotency cache keeps it. `None` stands for no progress.
     SwapProgress { request: Request, expected: Option<Bytes>, new: Option<Bytes> },
+    /// From this entry on, every idempotency key lasts for its whole window. It has version 10.
+    KeepKeys,
 }
 
 impl NodeCommand {
-    /// The command version that every member must support.
-    pub(crate) const VERSION: u8 = VERSION;
+    /// The command version that every member must support for any of these commands.
+    pub(crate) const FIRST_VERSION: u8 = FIRST_VERSION;
+
+    /// Returns the command version that every member must support.
+    pub(crate) const fn version(&self) -> u8 {
+        match self {
+            Self::RenewWithTtl { .. } | Self::SwapProgress { .. } => FIRST_VERSION,
+            Self::KeepKeys => VERSION,
+        }
+    }
 
     /// Returns the operation name for spans.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
             Self::RenewWithTtl { .. } => "lease keepalive",
-            Self::SwapProgress { .. } => "idempotency record",
+            Self::SwapProgress { .. } | Self::KeepKeys => "idempotency record",
         }
     }
 
     pub(crate) fn encode(&self, stamp: Stamp) -> Bytes {
-        let encoded = postcard::to_extend(&(stamp, self), vec![VERSION]);
+        let encoded = postcard::to_extend(&(stamp, self), vec![self.version()]);
         encoded.expect("serializing a command cannot fail").into()
     }
 
     /// Returns `None` if the entry has another version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Result<(Stamp, Self), DecodeError>> {
-        let body = bytes.strip_prefix(&[VERSION])?;
+        let [FIRST_VERSION | VERSION, body @ ..] = bytes else { return None };
         Some(postcard::from_bytes(body).map_err(DecodeError::Malformed))
     }
 }
@@ -58,6 +68,10 @@ impl Store {
             }
             NodeCommand::SwapProgress { request, expected, new } => {
                 self.requests.swap_progress(request, expected.as_ref(), new, self.now_ms);
+                Reply::Done
+            }
+            NodeCommand::KeepKeys => {
+                self.requests.keeps_keys = true;
                 Reply::Done
             }
         }
@@ -96,6 +110,43 @@ mod tests {
             assert_eq!(NodeCommand::decode(&restamped).unwrap().unwrap(), (at(300), command));
         }
         assert_eq!(entries, fixture);
+    }
+
+    /// Existing logs and snapshots contain the bytes of these fixtures.
+    #[test]
+    fn command_version_10_and_its_snapshot_are_stable() {
+        let encoded = NodeCommand::KeepKeys.encode(at(5));
+        assert_eq!(&encoded[..], include_bytes!("../../tests/fixtures/command-v10.bin"));
+        assert_eq!(Command::needed(&encoded), 10);
+        let (stamp, command) = NodeCommand::decode(&encoded).unwrap().unwrap();
+        let mut store = Store::default();
+        store.apply_node_command(stamp, command);
+        let fixture = include_bytes!("../../tests/fixtures/snapshot-v7.bin");
+        assert_eq!(store.encode(), fixture);
+        assert!(Store::decode(fixture).unwrap().requests.keeps_keys());
+    }
+
+    #[test]
+    fn full_cache_rejects_new_keys_and_forgets_none() {
+        let grant = |number: usize| Command::Once {
+            request: Request { key: format!("{number:0255}").into(), fingerprint: 1 },
+            command: Box::new(Command::Grant { id: LeaseId::NONE, ttl_seconds: 1000 }),
+        };
+        let at = |now_ms| Stamp { now_ms, quota_bytes: 64 << 20 };
+        let mut store = Store::default();
+        store.apply_node_command(at(0), NodeCommand::KeepKeys);
+        let first = store.apply(at(0), grant(0));
+        let mut count = 1;
+        while matches!(store.apply(at(1000), grant(count)), Reply::Grant(Ok(_))) {
+            count += 1;
+            assert!(store.requests.bytes() < 33 << 20);
+        }
+        let mut store = Store::decode(&store.encode()).unwrap();
+        let full = RepeatError::Full { retry_after_ms: REQUEST_WINDOW_MS - 1000 };
+        assert_eq!(store.apply(at(1000), grant(count)), Reply::NotRepeated(full));
+        assert_eq!(store.apply(at(1000), grant(0)), first);
+        assert_eq!(store.leases.len(), count);
+        assert!(matches!(store.apply(at(REQUEST_WINDOW_MS), grant(count)), Reply::Grant(Ok(_))));
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! A store is written with the oldest version that reads it correctly. Version 4 has the layout of
 //! version 3, and is for state that only commands of version 5 create. Version 5 adds the section
 //! of the Consul timers, and version 6 the timers of hosts and the deferred outputs of checks.
+//! Version 7 adds the section that makes idempotency keys last.
 //!
 //! The revision index and the keys of each lease are rebuilt from the records. New state gets a new
 //! section, omitted while it is empty, so that the encoding of existing state never changes.
@@ -34,7 +35,9 @@ use super::mvcc::{Mvcc, Record};
 use super::snapshot_input::SnapshotInput;
 use super::{Snapshot, Store};
 
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
+/// The first version with the timers of hosts.
+const WITH_HOSTS: u8 = 6;
 /// The first version with Consul timers.
 const WITH_TIMERS: u8 = 5;
 /// The first version for state that commands of version 5 create.
@@ -70,6 +73,8 @@ const COMPACTED_AT_ZERO: u8 = 6;
 const TIMERS: u8 = 7;
 /// The deferred outputs of Consul checks. It follows [`TIMERS`].
 const OUTPUTS: u8 = 8;
+/// Present, with an empty body, if idempotency keys last for their window. It follows [`REQUESTS`].
+const KEEPS_KEYS: u8 = 9;
 
 #[derive(Serialize, Deserialize)]
 struct Head {
@@ -150,8 +155,10 @@ impl Store {
 
     /// Returns the oldest version that reads this store correctly.
     fn snapshot_version(&self) -> u8 {
-        if self.timers.has_check_keys() {
+        if self.requests.keeps_keys {
             VERSION
+        } else if self.timers.has_check_keys() {
+            WITH_HOSTS
         } else if !self.timers.is_empty() {
             WITH_TIMERS
         } else if self.last_compaction() == Some(Revision(0))
@@ -230,6 +237,9 @@ impl Store {
         if !outputs.is_empty() {
             sections.push(section(OUTPUTS, write(&outputs, Vec::new())));
         }
+        if self.requests.keeps_keys {
+            sections.push(section(KEEPS_KEYS, Vec::new()));
+        }
         sections
     }
 
@@ -246,6 +256,7 @@ impl Store {
                 let outputs: Vec<_> = read(&section.body)?;
                 outputs.into_iter().for_each(|(key, output)| self.timers.defer_output(key, output));
             }
+            KEEPS_KEYS => self.requests.keeps_keys = true,
             tag => return Err(SnapshotError::Section(tag)),
         }
         Ok(())
@@ -497,7 +508,7 @@ mod tests {
             assert!(matches!(truncated, Err(SnapshotError::Malformed(_))), "{len}");
         }
         assert!(matches!(Store::decode(&[]), Err(SnapshotError::Empty)));
-        assert!(matches!(Store::decode(&[7]), Err(SnapshotError::Version(7))));
+        assert!(matches!(Store::decode(&[8]), Err(SnapshotError::Version(8))));
         let head = Head { revision: Revision(u64::MAX), ..Store::default().head() };
         let implausible = write(&(head, 0u64), vec![WITHOUT_GAPS]);
         assert!(matches!(Store::decode(&implausible), Err(SnapshotError::Inconsistent(_))));

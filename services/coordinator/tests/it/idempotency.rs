@@ -94,6 +94,65 @@ async fn retry_of_any_write_replays_result_across_restart() {
 }
 
 #[tokio::test]
+async fn key_outlasts_large_results_of_other_requests_and_restart() {
+    let mut server = Server::start().await;
+    server.put("/v1/kv/large", &"x".repeat(900_000)).await;
+    let first = send_with_key(&server, "order", "PUT", "/v1/kv/order", "new").await;
+    server.put("/v1/kv/order", "shipped").await;
+    let ops = json!([{ "get": { "key": "large" } }, { "put": { "key": "seen", "value": "1" } }]);
+    let txn = json!({ "then": ops }).to_string();
+    for number in 0..45 {
+        let key = format!("txn-{number}");
+        assert_eq!(send_with_key(&server, &key, "POST", "/v1/txn", &txn).await.status, 200);
+    }
+    let before = revision(&server).await;
+    for _ in 0..2 {
+        let retry = send_with_key(&server, "order", "PUT", "/v1/kv/order", "new").await;
+        assert_eq!(summary(&retry), summary(&first));
+        let dropped = send_with_key(&server, "txn-0", "POST", "/v1/txn", &txn).await;
+        dropped.assert_problem(409, "conflict");
+        assert_eq!(revision(&server).await, before);
+        server.restart().await;
+    }
+}
+
+#[tokio::test]
+async fn retried_patch_or_conditional_write_of_instance_keeps_later_write() {
+    const PATH: &str = "/v1/services/web/w";
+    let server = Server::start().await;
+    let instance = |port: u16| json!({ "address": "h", "port": port }).to_string();
+    for (key, method, body, if_match) in [
+        ("patch", "PATCH", r#"{"port":2}"#.to_owned(), None),
+        ("unchanged", "PATCH", r#"{"port":1}"#.to_owned(), None),
+        ("put", "PUT", instance(2), Some("*")),
+        ("delete", "DELETE", String::new(), Some("*")),
+    ] {
+        server.put(PATH, &instance(1)).await;
+        let write = || send_with_key_if_match(&server, key, method, PATH, &body, if_match);
+        let first = write().await;
+        assert_eq!(first.status, 200, "{key}: {}", first.text());
+        server.put(PATH, &instance(3)).await;
+        let retry = write().await;
+        assert_eq!((retry.text(), retry.header("etag")), (first.text(), first.header("etag")));
+        assert_eq!(server.get(PATH).await.json()["port"], 3, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn concurrent_patches_with_keys_all_take_effect() {
+    const PATH: &str = "/v1/services/web/w";
+    let server = Server::start().await;
+    server.put(PATH, r#"{"address":"h","port":1}"#).await;
+    let patch = async |number: u32| {
+        let key = number.to_string();
+        let body = json!({ "meta": { &key: "v" } }).to_string();
+        send_with_key(&server, &key, "PATCH", PATH, &body).await.status
+    };
+    assert_eq!(futures_util::future::join_all((0..8).map(patch)).await, [200; 8]);
+    assert_eq!(server.get(PATH).await.json()["meta"].as_object().unwrap().len(), 8);
+}
+
+#[tokio::test]
 async fn failed_precondition_is_replayed() {
     let server = Server::start().await;
     server.put("/v1/kv/a", "1").await;

@@ -65,6 +65,17 @@ async fn instance_registered_through_etcd_api_is_listed_and_watched() {
 }
 
 #[tokio::test]
+async fn put_without_body_keeps_registration() {
+    let server = Server::start().await;
+    let instance = json!({ "address": "h", "port": 80, "check": { "ttl_seconds": 60 } });
+    server.put("/v1/services/web/w", &instance.to_string()).await;
+    let before = server.get("/v1/services/web/w").await.json();
+    assert_eq!(server.put("/v1/services/web/w", "").await.status, 400);
+    assert_eq!(server.put("/v1/services/web/w/heartbeat", "").await.json()["ttl_seconds"], 60);
+    assert_eq!(server.get("/v1/services/web/w").await.json(), before);
+}
+
+#[tokio::test]
 async fn http_check_marks_instances_passing_or_failing() {
     let server = Server::start().await;
     let own = server.url("");
