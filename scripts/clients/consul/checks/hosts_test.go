@@ -15,7 +15,7 @@ import (
 // A rolling replacement, as of a Spring service: every host uses the default ID.
 func TestGoHostsWithEqualIDsAreSeparate(t *testing.T) {
 	t.Parallel()
-	settings := []string{stableLeader, "consul.host_nodes=true"}
+	settings := []string{stableLeader}
 	cluster := startCluster(t, harness.Options{Size: 3, Authenticated: true, Settings: settings})
 	// Consul's clients use the agent of their host, so each connects from the address of its member.
 	var hosts []*api.Client

@@ -23,6 +23,12 @@ func nativeInstances(t *testing.T, member *harness.Member, service string) strin
 	return sortedNames(listed.Instances, func(e entry) string { return e.Instance + "=" + e.Status })
 }
 
+// named returns the native name of an instance that the client has registered.
+func named(t *testing.T, client *api.Client, id string) string {
+	t.Helper()
+	return id + "@" + Must(client.Agent().NodeName())(t)
+}
+
 // startGateway starts a gateway with a route to the service, and returns the URL of that route.
 // Each further setting has the form KEY=VALUE.
 func startGateway(t *testing.T, member *harness.Member, service string, settings ...string) string {
@@ -47,21 +53,21 @@ func TestRegistryConsulInstanceIsListedAndRouted(t *testing.T) {
 	blue, green := instance("shop", "blue", startBackend(t, "blue"), "v1"), instance("shop", "green", startBackend(t, "green"))
 	blue.Meta = map[string]string{"color": "blue"}
 	register(t, client, blue, green)
-	Equal(t, "instances", nativeInstances(t, member, "shop"), "blue=passing green=passing")
+	Equal(t, "instances", nativeInstances(t, member, "shop"), named(t, client, "blue")+"=passing "+named(t, client, "green")+"=passing")
 	Contains(t, succeed(t, "GET", member.NativeURL()+"/v1/services", ""), `"service":"shop"`)
-	Contains(t, succeed(t, "GET", member.NativeURL()+"/v1/services/shop/blue", ""), `"tags":["v1"]`, `"color":"blue"`)
+	Contains(t, succeed(t, "GET", member.NativeURL()+"/v1/services/shop/"+named(t, client, "blue"), ""), `"tags":["v1"]`, `"color":"blue"`)
 	url := startGateway(t, member, "shop")
 	awaitBackends(t, url, "blue", "green")
 
 	setStatus(t, client, "green", api.HealthCritical)
-	Equal(t, "instances", nativeInstances(t, member, "shop"), "blue=passing green=failing")
+	Equal(t, "instances", nativeInstances(t, member, "shop"), named(t, client, "blue")+"=passing "+named(t, client, "green")+"=failing")
 	awaitBackends(t, url, "blue")
 	setStatus(t, client, "green", api.HealthWarning)
 	Check(t, client.Agent().EnableServiceMaintenance("blue", ""))
 	awaitBackends(t, url, "green")
 	Check(t, client.Agent().DisableServiceMaintenance("blue"))
 	Check(t, client.Agent().ServiceDeregister("green"))
-	Equal(t, "instances", nativeInstances(t, member, "shop"), "blue=passing")
+	Equal(t, "instances", nativeInstances(t, member, "shop"), named(t, client, "blue")+"=passing")
 	awaitBackends(t, url, "blue")
 }
 
@@ -91,7 +97,7 @@ func TestRegistryNativeInstanceIsInCatalogAndDNS(t *testing.T) {
 	Equal(t, "tags in the catalog", value(client.Catalog().Services(nil))(t)["shop"], []string{"v1"})
 	entry := value(client.Health().Service("shop", "v1", true, nil))(t)[0]
 	Equal(t, "instance", []any{entry.Node.Node, entry.Service.Address, entry.Service.Port, entry.Service.Meta},
-		[]any{Must(client.Agent().NodeName())(t), "127.0.0.5", 8001, map[string]string{"zone": "a"}})
+		[]any{"quartet", "127.0.0.5", 8001, map[string]string{"zone": "a"}})
 	awaitAddresses(t, member, "v1.shop.service.consul.", "127.0.0.5")
 
 	host := testkit.NewHost()
@@ -119,5 +125,5 @@ func TestRegistrySurvivesDeletionOfAllConsulKeys(t *testing.T) {
 	Must(client.KV().DeleteTree("", nil))(t)
 	Equal(t, "Consul's keys", keys(t, client, ""), "")
 	Equal(t, "native key", succeed(t, "GET", member.NativeURL()+"/v1/kv/native", ""), "kept")
-	Equal(t, "instances", nativeInstances(t, member, "shop"), "blue=passing")
+	Equal(t, "instances", nativeInstances(t, member, "shop"), named(t, client, "blue")+"=passing")
 }

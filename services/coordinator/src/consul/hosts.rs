@@ -10,11 +10,22 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::agent::Agent;
 use super::settings::{ConsulSettings, is_label};
+use crate::coordinator::Coordinator;
+use crate::error::Failure;
 use crate::store::consul::{AGENT, NodeDefinition};
 
 /// The start of a node name that is derived from an IP address.
 const ADDRESS_PREFIX: &str = "ip-";
 const MAX_NAME_BYTES: usize = 128;
+/// The command version of the first release that has host nodes by default.
+const DEFAULT_SINCE_VERSION: u8 = 10;
+
+/// The node that a client's registrations belong to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NodeMode {
+    Shared,
+    PerHost,
+}
 
 #[derive(Debug)]
 pub(crate) struct Hosts {
@@ -58,36 +69,48 @@ impl Hosts {
         chassis::forwarded::client_address(headers, peer, &is_trusted).to_canonical()
     }
 
+    /// A member of an older release would look for a client's checks on the shared node. Hosts
+    /// therefore share that node until the last one is upgraded, unless some have their own already.
+    pub(crate) async fn mode(&self, coordinator: &Coordinator) -> Result<NodeMode, Failure> {
+        let is_per_host = self.has_nodes
+            && (coordinator.members_support(DEFAULT_SINCE_VERSION).await?
+                || coordinator.recent().await.mvcc.catalog().nodes().any(|(_, node)| node.is_host));
+        Ok(if is_per_host { NodeMode::PerHost } else { NodeMode::Shared })
+    }
+
     /// `stated` is the name or IP address that the client has given for its host.
     pub(crate) fn identify(
         &self,
         agent: &Agent,
+        mode: NodeMode,
         client: Option<IpAddr>,
         stated: Option<&str>,
     ) -> Result<Host, String> {
         let stated = stated.map(str::trim).filter(|text| !text.is_empty());
         if stated.is_some() && !self.has_nodes {
-            return Err("the request names its host, but consul.host_nodes is not set".to_owned());
+            return Err("the request names its host, but consul.host_nodes is off".to_owned());
         }
+        // A client that names its host expects a node of its own.
+        let has_nodes = mode == NodeMode::PerHost || stated.is_some();
         let stated_address = stated.and_then(|text| text.trim_matches(['[', ']']).parse().ok());
         let client = stated_address.map(|address: IpAddr| address.to_canonical()).or(client);
         let remote_address = client.filter(|address| !address.is_loopback());
         // With host nodes, another loopback address such as 127.0.0.2 is a host of its own.
         let is_member_host = |address: &IpAddr| {
             let is_localhost = *address == Ipv4Addr::LOCALHOST || *address == Ipv6Addr::LOCALHOST;
-            if self.has_nodes { is_localhost } else { address.is_loopback() }
+            if has_nodes { is_localhost } else { address.is_loopback() }
         };
         let address = match client.filter(|address| !is_member_host(address)) {
             Some(address) => address.to_string(),
             // Members on one machine have different loopback addresses, but one host.
-            None if self.has_nodes && is_loopback(&agent.member_address) => {
+            None if has_nodes && is_loopback(&agent.member_address) => {
                 Ipv4Addr::LOCALHOST.to_string()
             }
             None => agent.member_address.clone(),
         };
         let stated_name = if stated_address.is_none() { stated } else { None };
         let node = match stated_name {
-            _ if !self.has_nodes => AGENT.to_owned(),
+            _ if !has_nodes => AGENT.to_owned(),
             Some(name) => agent.stored_name(validate_name(name)?),
             None => name_of_address(&address),
         };
@@ -127,7 +150,7 @@ mod tests {
 
     #[test]
     fn host_follows_from_client_address_unless_stated() {
-        let settings = ConsulSettings { host_nodes: true, ..ConsulSettings::default() };
+        let settings = ConsulSettings::default();
         let agent = Agent::new(&settings, &["http://10.0.0.1:2379".to_owned()], false);
         let hosts = Hosts::new(&settings).unwrap();
         for (client, stated, expected) in [
@@ -140,7 +163,7 @@ mod tests {
             ("10.0.0.7", Some("IP-10-0-0-8"), None),
             ("10.0.0.7", Some("a/b"), None),
         ] {
-            let host = hosts.identify(&agent, client.parse().ok(), stated).ok();
+            let host = hosts.identify(&agent, NodeMode::PerHost, client.parse().ok(), stated).ok();
             assert_eq!(
                 host.as_ref().map(|host| (&*host.node, &*host.address)),
                 expected,

@@ -50,7 +50,7 @@ impl Default for ConsulSettings {
             dns_listen: Vec::new(),
             datacenter: "dc1".to_owned(),
             node_name: "quartet".to_owned(),
-            host_nodes: false,
+            host_nodes: true,
             trusted_proxies: Vec::new(),
             check_update_interval_seconds: 300,
             dns_domain: "consul".to_owned(),

@@ -98,6 +98,13 @@ impl Server {
         self.restart().await;
     }
 
+    /// Stops the server without a drain and starts it with other settings of the kind that `Config`
+    /// has no field for.
+    pub(crate) async fn restart_with_extensions(&mut self, settings: &Value) {
+        self.options.extensions = Options::of::<Config>().extensions.with_service(settings);
+        self.restart().await;
+    }
+
     /// Stops the server gracefully, as SIGTERM does.
     pub(crate) async fn drain(&mut self) {
         if let Some(running) = self.running.take() {

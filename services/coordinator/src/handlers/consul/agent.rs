@@ -17,6 +17,7 @@ use super::error::{bad_request, rejected};
 use super::fields::{Fields, read_json};
 use super::list::{Document, filtered};
 use super::registration::register_on_host;
+use super::shared_node::{Target, is_addressable};
 use crate::consul::Scope;
 use crate::consul::view::{CheckEntry, ServiceEntry};
 use crate::consul::wire::Element as _;
@@ -34,18 +35,18 @@ pub(super) const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-co
 
 pub(super) async fn services(call: Call) -> Result<Response, Problem> {
     let filter = call.params.filter(ServiceEntry::SHAPE)?;
-    let node = call.host()?.node;
+    let node = call.host().await?.node;
     let result = call.read(Scope::Node(node.clone())).await?;
-    let instances = call.agent_view(&result.store).instances_on(&node, None);
+    let instances = call.instances_of_host(&result.store, &node, None);
     let document = Document::new(&call).object(by_id(filtered(instances, filter).collect()));
     Ok(result.respond(document.into_response(&call, result.store.revision())))
 }
 
 pub(super) async fn checks(call: Call) -> Result<Response, Problem> {
     let filter = call.params.filter(CheckEntry::SHAPE)?;
-    let node = call.host()?.node;
+    let node = call.host().await?.node;
     let result = call.read(Scope::Node(node.clone())).await?;
-    let mut checks = call.agent_view(&result.store).checks_on(&node);
+    let mut checks = call.checks_of_host(&result.store, &node);
     checks.retain(|entry| entry.check().id != SERF_HEALTH);
     checks.sort_erased_by(|a, b| a.check().id.cmp(&b.check().id));
     checks.dedup_by(|a, b| a.check().id == b.check().id);
@@ -64,7 +65,7 @@ pub(super) async fn service(call: Call) -> Result<Response, Problem> {
         hash: &'a str,
     }
     let id = call.name("service ID")?;
-    let node = call.host()?.node;
+    let node = call.host().await?.node;
     let hash = |entry: &ServiceEntry| format!("{:016x}", entry.instance.modify_index.0);
     let scope =
         Scope::Definitions(service_name(&call, &id).await?.ok_or_else(|| unknown_service(&id))?);
@@ -82,14 +83,14 @@ pub(super) async fn service(call: Call) -> Result<Response, Problem> {
 }
 
 fn find(call: &Call, store: &Store, node: &str, id: &str) -> Option<ServiceEntry> {
-    let entries = call.agent_view(store).instances_on(node, Some(id));
+    let entries = call.instances_of_host(store, node, Some(id));
     entries.into_iter().min_by_key(|entry| entry.instance.is_native)
 }
 
 /// Returns the service of an instance, whose name the read permission depends on.
 async fn service_name(call: &Call, id: &str) -> Result<Option<String>, Problem> {
     call.authenticate().await?;
-    let node = call.host()?.node;
+    let node = call.host().await?.node;
     Ok(find(call, &*call.snapshot().await?, &node, id)
         .map(|entry| entry.instance.service.name.clone()))
 }
@@ -100,17 +101,17 @@ fn unknown_service(id: &str) -> Problem {
 
 pub(super) async fn health_by_name(call: Call, headers: HeaderMap) -> Result<Response, Problem> {
     let name = call.name("service name")?;
-    let node = call.host()?.node;
+    let node = call.host().await?.node;
     let result = call.read(Scope::Health(name.clone())).await?;
     let mut entries = call.agent_view(&result.store).service(&name);
-    entries.retain(|entry| entry.instance.node == node);
+    entries.retain(|entry| is_addressable(&result.store, &node, entry));
     let body = Value::from_iter(entries.iter().map(health_json));
     Ok(health_response(&call, &headers, &entries, &body))
 }
 
 pub(super) async fn health_by_id(call: Call, headers: HeaderMap) -> Result<Response, Problem> {
     let id = call.name("service ID")?;
-    let node = call.host()?.node;
+    let node = call.host().await?.node;
     let mut entry = None;
     if let Some(name) = service_name(&call, &id).await? {
         let result = call.read(Scope::Health(name.clone())).await?;
@@ -180,7 +181,12 @@ pub(super) async fn deregister_check(call: Call) -> Result<(), Problem> {
 
 /// Returns false if there was nothing to remove.
 async fn remove(call: &Call, removal: Removal) -> Result<bool, Problem> {
-    let reply = call.apply(ConsulCommand::Deregister { node: call.host()?.node, removal }).await?;
+    let host = match &removal {
+        Removal::Service(id) => call.host_of(Target::Service(id)).await?,
+        Removal::Check(id) => call.host_of(Target::Check(id)).await?,
+        Removal::Node => call.host().await?,
+    };
+    let reply = call.apply(ConsulCommand::Deregister { node: host.node, removal }).await?;
     Ok(reply == ConsulReply::Removed(true))
 }
 
@@ -205,8 +211,8 @@ pub(super) async fn update_check(call: Call, request: Request) -> Result<(), Pro
 async fn heartbeat(call: &Call, status: Health, output: &str) -> Result<(), Problem> {
     let id = call.name("check ID")?;
     let output = truncate_output(output);
+    let node = call.host_of(Target::Check(&id)).await?.node;
     let update = CheckUpdate { id, status, output, source: UpdateSource::Heartbeat };
-    let node = call.host()?.node;
     let output_delay_ms = call.consul.output_delay_ms;
     call.apply(ConsulCommand::UpdateCheckV8 { node, update, output_delay_ms }).await.map(drop)
 }
@@ -260,7 +266,12 @@ async fn start_maintenance(
         notes,
         ..Check::new(check_id, name.to_owned(), Health::Critical, CheckKind::Maintenance)
     };
+    let host = if service_id.is_empty() {
+        call.host().await?
+    } else {
+        call.host_of(Target::Service(&service_id)).await?
+    };
     let checks = vec![CheckRegistration { service_id, check }];
     let registration = CatalogRegistration { checks, ..CatalogRegistration::default() };
-    register_on_host(call, &call.host()?, registration).await
+    register_on_host(call, &host, registration).await
 }

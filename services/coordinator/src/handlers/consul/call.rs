@@ -74,11 +74,12 @@ impl Call {
         &self.consul.agent
     }
 
-    pub(super) fn host(&self) -> Result<Host, Problem> {
+    pub(super) async fn host(&self) -> Result<Host, Problem> {
+        let mode = self.consul.hosts.mode(self.app.coordinator()).await.map_err(failed)?;
         let header =
             self.host_header.as_ref().map(|value| String::from_utf8_lossy(value.as_bytes()));
         let stated = self.params.get(HOST_PARAM).or(header.as_deref());
-        self.consul.hosts.identify(self.agent(), self.client, stated).map_err(bad_request)
+        self.consul.hosts.identify(self.agent(), mode, self.client, stated).map_err(bad_request)
     }
 
     /// Returns the name in the path. `kind` names it in the error if it is missing.

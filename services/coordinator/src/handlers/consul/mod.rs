@@ -20,6 +20,7 @@ mod observe;
 mod params;
 mod registration;
 mod sessions;
+mod shared_node;
 mod status;
 mod token;
 mod txn;

@@ -14,6 +14,7 @@ use super::check_request::{self, parse_status, reject_scripts, truncate_output, 
 use super::error::{bad_request, failed, not_implemented};
 use super::fields::{Fields, read_json};
 use super::known_fields;
+use super::shared_node::Target;
 use crate::consul::Host;
 use crate::registry;
 use crate::store::consul::{
@@ -30,7 +31,7 @@ const MAX_META_VALUE_BYTES: usize = 512;
 pub(super) async fn register_service(call: Call, request: Request) -> Result<(), Problem> {
     let body = read_json(request).await?;
     let fields = Fields::of(&body)?;
-    let host = call.host()?;
+    let host = call.host().await?;
     known_fields::of_service(fields)?;
     let mut service = parse_service(fields, fields.text("Name")?)?;
     // Only the catalog API takes zero weights for the default, because the Go client sends them.
@@ -40,6 +41,7 @@ pub(super) async fn register_service(call: Call, request: Request) -> Result<(),
     if service.is_address_implied {
         service.address.clone_from(&host.address);
     }
+    let host = call.host_of(Target::Registration(&service)).await?;
     let definitions = check_definitions(fields)?;
     let mut checks = Vec::new();
     for (at, fields) in definitions.iter().enumerate() {
@@ -61,15 +63,18 @@ pub(super) async fn register_service(call: Call, request: Request) -> Result<(),
 pub(super) async fn register_check(call: Call, request: Request) -> Result<(), Problem> {
     let body = read_json(request).await?;
     let fields = Fields::of(&body)?;
-    let host = call.host()?;
     known_fields::of_check(fields)?;
     let name = fields.text("Name")?;
     if name.is_empty() {
         return Err(bad_request("Missing check name"));
     }
     let id = fields.first_text(&["ID", "CheckID", "Name"])?;
+    let service_id = fields.text("ServiceID")?;
+    let target =
+        if service_id.is_empty() { Target::Check(&id) } else { Target::Service(&service_id) };
+    let host = call.host_of(target).await?;
     let check = check_request::parse(fields, id, name, host.remote_address)?;
-    let checks = vec![CheckRegistration { service_id: fields.text("ServiceID")?, check }];
+    let checks = vec![CheckRegistration { service_id, check }];
     register_on_host(&call, &host, CatalogRegistration { checks, ..CatalogRegistration::default() })
         .await
 }

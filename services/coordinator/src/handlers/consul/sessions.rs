@@ -16,6 +16,7 @@ use super::error::{as_500, bad_request};
 use super::fields::{Fields, read_json};
 use super::known_fields;
 use super::list::Document;
+use super::shared_node::Target;
 use crate::consul::{Consul, Scope, duration};
 use crate::store::consul::{
     AGENT, Behavior, ConsulCommand, ConsulReply, SERF_HEALTH, Session, keys,
@@ -31,7 +32,6 @@ const MAX_CHECKS: usize = 64;
 pub(super) async fn create(call: Call, request: Request) -> Result<Response, Problem> {
     // The client of a forwarded request is not on a host of this datacenter.
     let is_forwarded = request.headers().contains_key(api::headers::FORWARDED_BY);
-    let host = if is_forwarded { None } else { call.host()?.definition() };
     let body = read_json(request).await?;
     let fields = Fields::of(&body)?;
     known_fields::of_session(fields)?;
@@ -53,6 +53,16 @@ pub(super) async fn create(call: Call, request: Request) -> Result<Response, Pro
         None => vec![SERF_HEALTH.to_owned()],
     };
     let service_checks = fields.objects("ServiceChecks")?.into_iter().map(|check| check.text("ID"));
+    let service_checks: Vec<String> = service_checks.collect::<Result<_, _>>()?;
+    let checks = checks.unwrap_or_default();
+    // A session belongs to the node of its checks.
+    let first_check =
+        checks.iter().chain(&node_checks).chain(&service_checks).find(|id| *id != SERF_HEALTH);
+    let host = match first_check {
+        _ if is_forwarded => None,
+        Some(id) => call.host_of(Target::Check(id)).await?.definition(),
+        None => call.host().await?.definition(),
+    };
     let node = fields.text("Node")?;
     let ttl = fields.text("TTL")?;
     let host = host.filter(|host| node.is_empty() || node.eq_ignore_ascii_case(&host.name));
@@ -68,9 +78,9 @@ pub(super) async fn create(call: Call, request: Request) -> Result<Response, Pro
         lock_delay_ns: u64::try_from(lock_delay(fields)?.as_nanos()).unwrap_or(u64::MAX),
         ttl_ms: ttl_ms(&ttl)?,
         ttl,
-        checks: checks.unwrap_or_default(),
+        checks,
         node_checks,
-        service_checks: service_checks.collect::<Result<_, _>>()?,
+        service_checks,
         ..Session::default()
     };
     if session.checks.len() + session.node_checks.len() + session.service_checks.len() > MAX_CHECKS

@@ -110,7 +110,7 @@ pub(super) async fn agent_self(call: Call) -> Result<Response, Problem> {
         Some(server) => member(agent, server).await,
         None => json!({"Addr": agent.member_address, "Status": ALIVE, "Tags": {}}),
     };
-    let (name, id, address) = match call.host()?.definition() {
+    let (name, id, address) = match call.host().await?.definition() {
         Some(host) => {
             if let Some(ip) = resolve(&host.address).await {
                 own["Addr"] = json!(ip);

@@ -102,7 +102,12 @@ async fn names_resolve_to_instances_that_are_not_critical() {
         ("WEB.service.consul.", RecordType::A, found, &["127.0.0.1", "127.0.1.1"][..]),
         ("web.service.dc1.consul.", RecordType::AAAA, found, &["::1"]),
         ("_web._a.service.consul.", RecordType::SRV, found, &["1 5 80 7f000101.addr.dc1.consul."]),
-        ("d.web.service.consul.", RecordType::SRV, found, &["1 5 80 quartet.node.dc1.consul."]),
+        (
+            "d.web.service.consul.",
+            RecordType::SRV,
+            found,
+            &["1 5 80 ip-127-0-0-1.node.dc1.consul."],
+        ),
         ("7f000101.addr.dc1.consul.", RecordType::A, found, &["127.0.1.1"]),
         ("db.service.consul.", RecordType::A, found, &["127.0.0.1", "quartet.node.consul."]),
         ("b.web.service.consul.", RecordType::A, found, &[]),

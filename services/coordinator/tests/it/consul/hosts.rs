@@ -29,7 +29,7 @@ async fn passing_nodes(consul: &Consul) -> Vec<String> {
 
 #[tokio::test]
 async fn agent_calls_affect_only_host_of_caller() {
-    let mut consul = Consul::start_with(Config::default(), json!({"host_nodes": true})).await;
+    let mut consul = Consul::start().await;
     let service = json!({"Name": "web", "Port": 80, "Check": {"TTL": "1h"}});
     let none = Value::Null;
     for host in [1, 2] {
@@ -59,7 +59,7 @@ async fn agent_calls_affect_only_host_of_caller() {
 
 #[tokio::test]
 async fn session_belongs_to_host_of_caller() {
-    let consul = Consul::start_with(Config::default(), json!({"host_nodes": true})).await;
+    let consul = Consul::start().await;
     let check = json!({"Name": "disk", "TTL": "1h", "Status": "passing"});
     for host in [1, 2] {
         call_from(&consul, host, "PUT agent/check/register", &check).await;
@@ -72,7 +72,7 @@ async fn session_belongs_to_host_of_caller() {
 
 #[tokio::test]
 async fn client_or_trusted_proxy_can_state_host() {
-    let settings = json!({"host_nodes": true, "trusted_proxies": ["127.0.2.9/32"]});
+    let settings = json!({"trusted_proxies": ["127.0.2.9/32"]});
     let consul = Consul::start_with(Config::default(), settings).await;
     for (host, header, value, expected) in [
         (1, "x-quartet-host", "Web-1", "web-1"),
@@ -90,7 +90,7 @@ async fn client_or_trusted_proxy_can_state_host() {
 
 #[tokio::test]
 async fn shared_node_rejects_what_needs_host_nodes() {
-    let consul = Consul::start().await;
+    let consul = Consul::start_with(Config::default(), json!({"host_nodes": false})).await;
     let service = |id: &str, address: &str| json!({"Name": "web", "ID": id, "Address": address, "Check": {"CheckID": "c", "TTL": "1h"}});
     consul.register(service("a", "127.0.2.1")).await;
     for (response, status) in [
@@ -99,4 +99,39 @@ async fn shared_node_rejects_what_needs_host_nodes() {
     ] {
         assert_eq!((response.status, response.text().contains("host_nodes")), (status, true));
     }
+}
+
+#[tokio::test]
+async fn registrations_on_shared_node_keep_working_with_host_nodes() {
+    let mut consul = Consul::start_with(Config::default(), json!({"host_nodes": false})).await;
+    let none = Value::Null;
+    let web = json!({"Name": "web", "Port": 80, "Check": {"TTL": "1h"}});
+    let old = json!({"Name": "web", "Address": "127.0.2.1", "Check": {"TTL": "1h"}});
+    call_from(&consul, 1, "PUT agent/service/register", &old).await;
+    consul.server.restart_with_extensions(&json!({"consul": {"listen": ["127.0.0.1:0"]}})).await;
+
+    call_from(&consul, 2, "PUT agent/service/register", &web).await;
+    // An instance that has the address of its node is listed without one.
+    for (host, address) in [(1, "127.0.2.1"), (2, "")] {
+        let services = call_from(&consul, host, "GET agent/services", &none).await.json();
+        assert_eq!(services.as_object().unwrap().len(), 1);
+        assert_eq!(services["web"]["Address"], address);
+    }
+    let shared = "quartet";
+    let second = "ip-127-0-2-2";
+    let session = json!({"Checks": ["serfHealth", "service:web"]});
+    for (host, line, body, expected) in [
+        (1, "PUT agent/check/pass/service:web", &none, &[shared][..]),
+        (2, "PUT agent/check/pass/service:web", &none, &[second, shared]),
+        (1, "PUT agent/service/register", &web, &[second, shared]),
+        (1, "PUT session/create", &session, &[second, shared]),
+        (1, "PUT agent/service/maintenance/web?enable=true", &none, &[second]),
+        (1, "PUT agent/service/maintenance/web?enable=false", &none, &[second, shared]),
+        (2, "PUT agent/service/deregister/web", &none, &[shared]),
+        (1, "PUT agent/service/deregister/web", &none, &[]),
+    ] {
+        call_from(&consul, host, line, body).await;
+        assert_eq!(passing_nodes(&consul).await, expected, "{host}: {line}");
+    }
+    assert_eq!(consul.get("health/service/web").await.json(), json!([]));
 }

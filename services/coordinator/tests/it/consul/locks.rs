@@ -34,7 +34,10 @@ async fn session_ends_when_native_api_removes_its_instance() {
     let consul = Consul::start().await;
     consul.register(json!({"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}})).await;
     let session = consul.session(json!({"ServiceChecks": [{"ID": "service:web"}]})).await;
-    assert_eq!(consul.server.call("DELETE", "/v1/services/web/web", "").await.status, 200);
+    assert_eq!(
+        consul.server.call("DELETE", "/v1/services/web/web@ip-127-0-0-1", "").await.status,
+        200
+    );
     consul
         .until(&format!("session/info/{session}"), |sessions| {
             consul.server.clock.advance(Duration::from_secs(1));
@@ -51,5 +54,6 @@ async fn recursive_delete_reaches_only_consul_keys() {
     consul.put("kv/a?flags=1", "consul").await;
     assert_eq!(consul.server.get("/v1/kv/quartet/consul/kv/a").await.text(), "consul");
     assert_eq!(consul.call("DELETE kv/?recurse", "").await.text(), "true");
-    assert_eq!(consul.server.get("/v1/cluster").await.json()["keys"], 2);
+    // The native key, the instance and the node of its host.
+    assert_eq!(consul.server.get("/v1/cluster").await.json()["keys"], 3);
 }

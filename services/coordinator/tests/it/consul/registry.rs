@@ -10,7 +10,7 @@ use super::{Consul, each};
 async fn consul_instance_is_listed_natively_with_its_health() {
     let consul = Consul::start().await;
     consul.register(json!({"name": "web", "id": "w1", "port": 80, "check": {"ttl": "10s"}})).await;
-    let native = async || consul.server.get("/v1/services/web/w1").await.json();
+    let native = async || consul.server.get("/v1/services/web/w1@ip-127-0-0-1").await.json();
     assert_eq!(native().await["reason"], "check `service:w1` is critical");
     consul.put("agent/check/warn/service:w1?note=slow", "").await;
     let instance = native().await;
@@ -23,7 +23,9 @@ async fn consul_instance_is_listed_natively_with_its_health() {
     consul.server.clock.advance(Duration::from_secs(10));
     consul
         .server
-        .until("/v1/services/web/w1", |response| response.json()["status"] == "failing")
+        .until("/v1/services/web/w1@ip-127-0-0-1", |response| {
+            response.json()["status"] == "failing"
+        })
         .await;
     let output = "TTL expired (last output before timeout follows): slow";
     assert_eq!(each(&consul.get("health/checks/web").await.json(), "/Output"), [output]);
@@ -43,7 +45,9 @@ async fn native_instance_is_listed_in_catalog_and_keeps_its_meaning() {
     );
     let passing = consul.get("health/service/web?passing&tag=V1").await.json();
     assert_eq!(each(&passing, "/Service/Address"), ["10.0.0.1"]);
-    assert_eq!(consul.call("PUT agent/check/fail/service:a", "").await.status, 400);
+    assert_eq!(consul.call("PUT agent/check/fail/service:a", "").await.status, 404);
+    let on_shared_node = "PUT agent/check/fail/service:a?quartet-host=quartet";
+    assert_eq!(consul.call(on_shared_node, "").await.status, 400);
 
     consul.server.clock.advance(Duration::from_secs(10));
     consul.until("health/service/web", |entries| *entries == json!([])).await;
@@ -54,7 +58,10 @@ async fn native_patch_is_visible_to_consul_and_keeps_checks() {
     let consul = Consul::start().await;
     consul.register(json!({"Name": "web", "Port": 80, "Check": {"TTL": "1h"}})).await;
     let before = super::index(&consul.get("catalog/service/web").await);
-    consul.server.call("PATCH", "/v1/services/web/web", r#"{"address": "10.0.0.2"}"#).await;
+    consul
+        .server
+        .call("PATCH", "/v1/services/web/web@ip-127-0-0-1", r#"{"address": "10.0.0.2"}"#)
+        .await;
     consul.put("agent/check/pass/service:web", "").await;
     let after = consul.get("catalog/service/web").await;
     assert_eq!(each(&after.json(), "/ServiceAddress"), ["10.0.0.2"]);
