@@ -64,7 +64,8 @@ enum Command {
     /// Copy the intact data of a damaged node into a new data directory
     ///
     /// Use it only if no other node has the data. It lists what is lost, and does not change the
-    /// original. As after a restore, the new directory belongs to a new cluster with one node.
+    /// original. If anything is lost, it exits with 3 and creates nothing, unless --allow-incomplete is
+    /// given. As after a restore, the new directory belongs to a new cluster with one node.
     Salvage {
         /// Data directory of the stopped node
         #[arg(long, value_name = "DIR")]
@@ -72,7 +73,17 @@ enum Command {
         /// Data directory to create; it must be empty or not exist
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
+        /// Create the new directory even if data is lost
+        #[arg(long)]
+        allow_incomplete: bool,
     },
+}
+
+/// The treatment of a salvage that loses data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnLoss {
+    Fail,
+    Accept,
 }
 
 /// The definitions of the commands, for the help, the man page and the completions.
@@ -90,7 +101,10 @@ pub fn run<D: OfflineData>(arguments: &[String]) -> Option<ExitCode> {
     let matches = definition.try_get_matches_from(arguments);
     let outcome = match matches.and_then(|matches| Command::from_arg_matches(&matches)) {
         Ok(Command::VerifyData { data_dir }) => verify::<D>(&data_dir),
-        Ok(Command::Salvage { data_dir, to }) => salvage::<D>(&data_dir, &to),
+        Ok(Command::Salvage { data_dir, to, allow_incomplete }) => {
+            let on_loss = if allow_incomplete { OnLoss::Accept } else { OnLoss::Fail };
+            salvage::<D>(&data_dir, &to, on_loss)
+        }
         Err(error) => {
             let _ = error.print();
             Ok(ExitCode::from(if error.use_stderr() { USAGE } else { 0 }))
@@ -119,7 +133,11 @@ fn verify<D: OfflineData>(dir: &Path) -> Result<ExitCode, OfflineError> {
     Ok(ExitCode::from(DAMAGED))
 }
 
-fn salvage<D: OfflineData>(dir: &Path, to: &Path) -> Result<ExitCode, OfflineError> {
+fn salvage<D: OfflineData>(
+    dir: &Path,
+    to: &Path,
+    on_loss: OnLoss,
+) -> Result<ExitCode, OfflineError> {
     let mut damage = check_manifest::<D>(dir)?;
     let original = dir.canonicalize()?;
     let existing =
@@ -131,6 +149,17 @@ fn salvage<D: OfflineData>(dir: &Path, to: &Path) -> Result<ExitCode, OfflineErr
     let data = D::open(dir, target.path())?;
     damage.extend(data.damage());
     let SalvageReport { kept, mut lost, settings } = data.salvage(target.path())?;
+    if !lost.is_empty() && on_loss == OnLoss::Fail {
+        telemetry::note!(
+            "{}{}quartet-{}: the salvage would lose data, so {} was not written; to keep {kept}, run it \
+             again with --allow-incomplete",
+            lines("damaged", &damage),
+            lines("lost", &lost),
+            D::SERVICE,
+            to.display()
+        );
+        return Ok(ExitCode::from(DAMAGED));
+    }
     if lost.is_empty() {
         lost.push("nothing".to_owned());
     }

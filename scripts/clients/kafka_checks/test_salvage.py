@@ -41,7 +41,8 @@ class Salvage(ClusterTest):
     def salvage(self):
         """Restarts the broker from the salvage of its directory, and returns the report."""
         self.data.rename(self.cluster.directory / "damaged")
-        report = self.cluster.run("quartet-broker", "salvage", "--data-dir", "damaged", "--to", self.data.name)
+        arguments = ["--data-dir", "damaged", "--to", self.data.name, "--allow-incomplete"]
+        report = self.cluster.run("quartet-broker", "salvage", *arguments)
         self.cluster.start()
         return report
 

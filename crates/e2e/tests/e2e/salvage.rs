@@ -40,7 +40,9 @@ fn verify(node: &Node) -> Option<i32> {
 /// Returns a running node with the salvaged data of `node`, and the report.
 async fn salvage(node: &Node) -> (Node, String) {
     let mut new = Node::prepared(node.service(), "");
-    let output = command(node, "salvage").arg("--to").arg(new.data_dir()).output().unwrap();
+    let mut command = command(node, "salvage");
+    let output =
+        command.arg("--to").arg(new.data_dir()).arg("--allow-incomplete").output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!((verify(node), verify(&new)), (Some(3), Some(0)));
     new.restart().await;

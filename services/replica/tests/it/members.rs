@@ -329,7 +329,7 @@ async fn forced_and_salvaged_nodes_drop_logged_members() {
     let mut salvaged = Cluster::prepare(1, |_| ()).await;
     let mut salvage = Command::new(env!("CARGO_BIN_EXE_quartet-replica"));
     salvage.args(["salvage", "--data-dir"]).arg(cluster.dir(0)).arg("--to").arg(salvaged.dir(0));
-    let output = salvage.output().unwrap();
+    let output = salvage.arg("--allow-incomplete").output().unwrap();
     salvaged.launch().await;
     assert_eq!(salvaged.get(0, "all").await.text(), "1", "{output:?}");
     expect_voters(&salvaged, 0, 1).await;

@@ -161,7 +161,7 @@ async fn salvage_rebuilds_collections_that_lost_write_has_left_inconsistent() {
     let mut cluster = prepare_group(1).await;
     let mut salvage = Command::new(env!("CARGO_BIN_EXE_quartet-replica"));
     salvage.arg("salvage").arg("--data-dir").arg(source.dir(0)).arg("--to").arg(cluster.dir(0));
-    let output = salvage.output().unwrap();
+    let output = salvage.arg("--allow-incomplete").output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
     for key in ["hash", "list", "set", "zset", "stream", "old-name"] {
         assert!(report.contains(&format!("the collection {key:?}")), "{key}: {output:?}");
@@ -262,7 +262,7 @@ async fn salvage_keeps_write_that_spans_entries_entirely_or_not_at_all() {
         let mut cluster = prepare_group(1).await;
         let mut salvage = Command::new(env!("CARGO_BIN_EXE_quartet-replica"));
         salvage.arg("salvage").arg("--data-dir").arg(source.dir(0)).arg("--to").arg(cluster.dir(0));
-        let output = salvage.output().unwrap();
+        let output = salvage.arg("--allow-incomplete").output().unwrap();
         assert!(output.status.success(), "{output:?}");
         cluster.launch().await;
         lead(&cluster, 0).await.expect(&[expected, ("INCR later", ":2")]).await;

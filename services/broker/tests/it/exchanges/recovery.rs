@@ -96,7 +96,7 @@ async fn salvaged_broker_keeps_routing_and_queue_options() {
     let salvaged = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_quartet-broker"));
     command.args(["salvage", "--data-dir"]).arg(damaged.path()).arg("--to").arg(salvaged.path());
-    let output = command.output().unwrap();
+    let output = command.arg("--allow-incomplete").output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let new = Broker::start_in(salvaged, Config::default()).await;
     assert_eq!(new.get("/v1/queues/other").await["stats"]["messages"], 0);
