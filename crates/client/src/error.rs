@@ -175,6 +175,16 @@ impl Error {
         if is_rate_limited { self.retry_after } else { None }
     }
 
+    /// Returns true if the request had no effect, and might succeed without its `Idempotency-Key`.
+    pub(crate) fn may_be_caused_by_key(&self) -> bool {
+        self.outcome == Outcome::NotDone
+            && self.status.is_some_and(crate::resend::is_rejection)
+            && !matches!(
+                self.known_code(),
+                Some(Code::NoLeader | Code::NoEndpoint | Code::BreakerOpen)
+            )
+    }
+
     /// Returns true if the same request may succeed later. That does not make a retry safe: see
     /// [`Outcome`].
     #[must_use]

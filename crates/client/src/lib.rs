@@ -36,6 +36,7 @@
 //! - [`etcd`]: the etcd v3 JSON client and service discovery, for the coordinator or a real etcd.
 //! - [`http`]: the client under all of these, with a concurrency limit, retries, load balancing and
 //!   circuit breakers.
+//! - [`resend`]: the writes that may be sent again after a lost response.
 //! - [`endpoint`]: the syntax of `QUARTET_ENDPOINT`.
 //! - [`webhook`]: signed requests to user-supplied URLs.
 //! - [`peer`]: raw HTTP/1.1 connections between the nodes of a cluster.
@@ -51,8 +52,8 @@
 //! A failed call returns an [`Error`] with the service's problem code, a message and the trace ID.
 //! Its [`Outcome`] states whether the request was certainly not applied or may have been.
 //!
-//! **Invariant:** a request is retried only if it is idempotent or the earlier attempt certainly
-//! had no effect.
+//! **Invariant:** a request is retried only if the earlier attempt certainly had no effect, or if a
+//! second execution is deduplicated or harmless.
 //!
 //! **Invariant:** every buffered response has a size limit, and every wait has a timeout.
 //!
@@ -81,6 +82,7 @@ pub mod descriptors;
 pub mod endpoint;
 pub mod http;
 pub mod peer;
+pub mod resend;
 pub mod resolve;
 #[doc(hidden)]
 pub mod text_file;

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -238,8 +237,7 @@ impl BrokerRequests {
 
     /// Adds a binding to an exchange. It changes nothing if the binding exists.
     pub fn bind(&self, exchange: &str, spec: &BindingSpec) -> Request<Binding> {
-        let request = self.0.post(EXCHANGE_BINDINGS, &[exchange]).json(spec);
-        request.map(|call| call.repeat(Repeat::Safe))
+        self.0.post(EXCHANGE_BINDINGS, &[exchange]).json(spec)
     }
 
     /// Deletes the binding with this [ID](Binding::id).

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::coordinator::{Check, RegisterRequest, Registered};
 use api::problem::Code;
+use resilience::retry::Repeat;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -101,6 +102,8 @@ impl Registration {
         let check = Some(Check { ttl_seconds: Some(self.ttl_seconds), ..Check::default() });
         let body = RegisterRequest { check, ..self.request.clone() };
         let put = self.coordinator.requests().instance(&self.service, &self.instance).put(&body);
+        // This process owns the instance, so a second execution undoes no other client's write.
+        let put = put.map(|call| call.repeat(Repeat::Safe));
         put.send_with_retry(retry_limit).await?.parse()
     }
 

@@ -110,22 +110,21 @@ impl Etcd {
         Ok(self.range(&RangeRequest::key(key)).await?.kvs.pop())
     }
 
-    /// Writes one key. The request is retried if its response is lost, which writes the same value
-    /// at a higher revision.
+    /// Writes one key. The request is never retried once it may have been applied, because a second
+    /// execution would undo the writes of other clients.
     ///
     /// # Errors
     ///
     /// Returns code 5 (`NotFound`) if the lease has ended.
     pub async fn put(&self, request: &PutRequest) -> Result<Header, Error> {
         let response: wire::PutResponse =
-            self.unary("/v3/kv/put", request, Resend::AfterFailure).await?;
+            self.unary("/v3/kv/put", request, Resend::IfNotExecuted).await?;
         Ok(response.header.into())
     }
 
-    /// Deletes keys. The request is retried if its response is lost, and then reports 0 deleted
-    /// keys.
+    /// Deletes keys. Like [`Etcd::put`], it is never retried once it may have been applied.
     pub async fn delete(&self, request: &DeleteRequest) -> Result<DeleteResponse, Error> {
-        self.unary("/v3/kv/deleterange", request, Resend::AfterFailure).await
+        self.unary("/v3/kv/deleterange", request, Resend::IfNotExecuted).await
     }
 
     /// Runs a transaction. It is never retried once it may have been applied, because its own first

@@ -41,8 +41,6 @@ const HEDGE_DELAY: Duration = Duration::from_secs(1);
 pub(super) enum Resend {
     /// After a failure, or while the response is late.
     Hedged,
-    /// After a failure. A hedged write could be applied late and overwrite a newer one.
-    AfterFailure,
     /// After a failure that proves that the request was not executed.
     IfNotExecuted,
 }
@@ -225,7 +223,7 @@ impl Failover {
 impl Endpoint {
     fn call(&self, request: &Request) -> Call {
         let repeat = match request.resend {
-            Resend::Hedged | Resend::AfterFailure => Repeat::Safe,
+            Resend::Hedged => Repeat::Safe,
             Resend::IfNotExecuted => Repeat::Unsafe,
         };
         let call = self.client.call(Method::POST, request.path);

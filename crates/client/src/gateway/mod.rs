@@ -11,7 +11,6 @@ use api::gateway::{
 };
 use api::merge_patch;
 use http::StatusCode;
-use resilience::retry::Repeat;
 use serde::Serialize;
 use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
@@ -140,7 +139,7 @@ impl Gateway {
         if let Some(current) = self.route_with_newer_settings(name).await? {
             let patch = merge_patch::replacing(&current, &json!(spec), &RouteSpec::FIELDS);
             let request = route.patch(&patch).replace_fields(&RouteSpec::FIELDS);
-            match request.map(|call| call.repeat(Repeat::Safe)).send().await {
+            match request.send().await {
                 Err(error) if error.status == Some(StatusCode::NOT_FOUND) => (),
                 result => return result.map(drop),
             }

@@ -207,7 +207,11 @@ impl ActiveCall {
         // A forwarding node relays a 429. Waiting would occupy permits that all its clients share.
         let is_relayed = status == StatusCode::TOO_MANY_REQUESTS
             && call.headers.contains_key(headers::FORWARDED_BY);
-        Err(if is_relayed { error.without_retry() } else { error })
+        // The call continues without the key, which is faster than waiting for other keys to expire.
+        let is_key_dropped = status == StatusCode::TOO_MANY_REQUESTS
+            && call.has_generated_key
+            && !self.may_be_applied.load(Relaxed);
+        Err(if is_relayed || is_key_dropped { error.without_retry() } else { error })
     }
 
     fn headers(&self, retries: u32) -> Result<HeaderMap, AttemptError> {

@@ -17,7 +17,8 @@ use serde::Serialize;
 use tower::ServiceExt as _;
 
 use super::attempt::{ActiveCall, AttemptResponse, Body, ReadMode};
-use super::{Client, Path, Query, Reply, Streaming};
+use super::{Client, ErrorFormat, Path, Query, Reply, Streaming};
+use crate::resend::Resend;
 use crate::{Error, Outcome};
 
 /// An unsent request. An invalid header or body is reported when the request is sent.
@@ -32,6 +33,8 @@ pub struct Call {
     pub(super) body: Bytes,
     timeout: Option<Duration>,
     repeat: Option<Repeat>,
+    /// The client has generated the `Idempotency-Key`.
+    pub(super) has_generated_key: bool,
     pub(super) is_long_poll: bool,
     pub(super) stores_messages: bool,
     error: Option<String>,
@@ -48,6 +51,7 @@ impl Call {
             body: Bytes::new(),
             timeout: None,
             repeat: None,
+            has_generated_key: false,
             is_long_poll: false,
             stores_messages: false,
             error: None,
@@ -144,20 +148,45 @@ impl Call {
         self
     }
 
-    /// Sets the idempotency key, with which a retry returns the result of the first attempt.
+    /// Sets the idempotency key, with which a retry returns the result of the first attempt. The client
+    /// relies on it only if the operation [honors it](crate::resend).
     pub fn idempotency_key(self, key: &str) -> Self {
         self.header(headers::IDEMPOTENCY_KEY, key)
     }
 
-    /// Overrides the idempotency that is derived from the method and the headers.
+    /// Overrides the idempotency that is derived from the operation and the headers.
     pub const fn repeat(mut self, repeat: Repeat) -> Self {
         self.repeat = Some(repeat);
         self
     }
 
+    fn resend(&self) -> Resend {
+        let repeat = self.repeat.unwrap_or_else(|| Repeat::of(&self.method, &self.headers));
+        if repeat == Repeat::Unsafe {
+            Resend::Never
+        } else if self.repeat.is_some()
+            || self.client.shared.error_format == ErrorFormat::Application
+        {
+            Resend::Always
+        } else {
+            Resend::of(&self.method, self.path.as_str(), self.query.as_str(), &self.headers)
+        }
+    }
+
     /// Returns true if executing the request twice has the same effect as executing it once.
     pub(crate) fn is_idempotent(&self) -> bool {
-        self.repeat.unwrap_or_else(|| Repeat::of(&self.method, &self.headers)) == Repeat::Safe
+        self.resend() == Resend::Always
+    }
+
+    /// Returns a copy with a generated key, if the call needs one for its retries.
+    pub(crate) fn with_generated_key(&self) -> Option<Self> {
+        if self.resend() != Resend::WithNewKey || self.client.shared.config.retry.retries_max == 0 {
+            return None;
+        }
+        let key = self.client.shared.keys.generate()?;
+        let mut keyed = Self { has_generated_key: true, ..self.clone() };
+        keyed.headers.insert(headers::IDEMPOTENCY_KEY, key);
+        Some(keyed)
     }
 
     /// Sends the request and reads the whole response.
@@ -207,7 +236,13 @@ impl Call {
         let timeout = self.timeout.unwrap_or(self.client.shared.config.timeout);
         let own_deadline = Deadline::after(SystemClock.now(), timeout);
         let deadline = of_caller().map_or(own_deadline, |inherited| inherited.sooner(own_deadline));
-        if !self.client.waits_for_rate_limit {
+        if let Some(keyed) = self.with_generated_key() {
+            match keyed.execute(read_mode, deadline).await {
+                Err(error) if error.may_be_caused_by_key() => (),
+                result => return result,
+            }
+        }
+        if !self.client.waits_for_rate_limit || self.has_generated_key {
             return self.execute(read_mode, deadline).await;
         }
         loop {
@@ -229,7 +264,7 @@ impl Call {
         read_mode: ReadMode,
         deadline: Deadline,
     ) -> Result<AttemptResponse, Error> {
-        let repeat = self.repeat.unwrap_or_else(|| Repeat::of(&self.method, &self.headers));
+        let repeat = if self.is_idempotent() { Repeat::Safe } else { Repeat::Unsafe };
         let plan = Plan { repeat, deadline, typical: Duration::ZERO };
         let service = self.client.shared.service.clone();
         let request = Arc::new(ActiveCall::new(self, read_mode, deadline));

@@ -39,6 +39,7 @@ use url::Url;
 
 use crate::Error;
 use crate::credentials::TokenFile;
+use crate::resend::KeyGenerator;
 use crate::transport::Transport;
 use attempt::AttemptService;
 pub use node_state::{NODE_STATE, is_from_running_node};
@@ -93,6 +94,7 @@ struct Shared {
     /// Takes precedence over `config.authorization`.
     token_file: OnceLock<Arc<TokenFile>>,
     error_format: ErrorFormat,
+    keys: KeyGenerator,
     endpoints: EndpointSet<Url, Peer>,
     source: watch::Receiver<Arc<Vec<Url>>>,
     /// Detail of the latest endpoint failure, reported as the cause while all breakers are open.
@@ -156,6 +158,7 @@ impl Client {
             config,
             token_file: OnceLock::new(),
             error_format,
+            keys: KeyGenerator::default(),
             endpoints,
             source,
             last_failure,

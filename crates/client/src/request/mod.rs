@@ -28,7 +28,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::http::{Call, Events, Query, Reply, Streaming};
-use crate::outage::{is_outage, retry_if};
+use crate::outage::{RETRY_LIMIT, is_outage, retry, retry_if};
 use crate::{Error, Outcome};
 
 pub(crate) use factory::RequestFactory;
@@ -97,7 +97,26 @@ impl<T> Request<T> {
         let is_retryable = |error: &Error| {
             is_outage(error) && (is_idempotent || error.outcome == Outcome::NotDone)
         };
-        retry_if(limit, is_retryable, || self.clone().send()).await
+        retry_if(limit, is_retryable, || self.send_with_generated_key(limit)).await
+    }
+
+    /// Sends the request. If it needs a key for its retries, it gets one and keeps it for as long as its
+    /// outcome is unknown, up to `limit`.
+    async fn send_with_generated_key(&self, limit: Duration) -> Result<Response<T>, Error> {
+        let call = self.clone().into_call()?;
+        let Some(keyed) = call.with_generated_key() else { return self.clone().send().await };
+        let reply = match keyed.clone().send().await {
+            Err(error) if error.may_be_caused_by_key() => call.send().await,
+            Err(error) if error.outcome == Outcome::Unknown && is_outage(&error) => {
+                let retried = retry(limit.min(RETRY_LIMIT), || keyed.clone().send()).await;
+                retried.map_err(|mut last| {
+                    last.outcome = Outcome::Unknown;
+                    last
+                })
+            }
+            result => result,
+        };
+        Ok(Response { reply: reply?, body: PhantomData })
     }
 
     pub(crate) async fn fetch(self) -> Result<T, Error>

@@ -51,6 +51,19 @@ async fn request_without_idempotency_is_not_retried_after_lost_response() {
 }
 
 #[tokio::test]
+async fn put_keeps_its_generated_key_throughout_outage() {
+    let written = ok(r#"{"revision":3,"create_revision":2,"version":2}"#);
+    let script = [Step::HangUp, Step::HangUp, Step::HangUp, Step::HangUp, written];
+    let peer = ScriptedServer::start(script).await;
+    let put = Coordinator::new(client(&[&peer])).requests().put(b"a", "1");
+    put.send_with_retry(testkit::TIMEOUT).await.unwrap();
+    let received = peer.received();
+    let key = received[0].header("idempotency-key").unwrap();
+    assert_eq!(received.len(), 5);
+    assert!(received.iter().all(|request| request.header("idempotency-key") == Some(key)));
+}
+
+#[tokio::test]
 async fn update_retries_lost_write_without_applying_change_again() {
     let read = ok(r#"{"key":"n","value":"1","create_revision":2,"mod_revision":2,"version":1}"#);
     let written = ok(r#"{"revision":3,"create_revision":2,"version":2}"#);

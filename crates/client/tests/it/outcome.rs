@@ -26,7 +26,7 @@ async fn error_response_is_not_retried_and_keeps_its_details() {
 #[tokio::test]
 async fn unknown_outcome_of_earlier_attempt_is_kept() {
     let peer = ScriptedServer::start([Step::HangUp, problem(503, "no-leader")]).await;
-    let error = client(&[&peer]).call(Method::PUT, "/x").send().await.unwrap_err();
+    let error = client(&[&peer]).call(Method::PUT, "/v1/kv/a").send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("no-leader", Outcome::Unknown));
     let rejecting = ScriptedServer::start([problem(503, "no-leader")]).await;
     let error = client(&[&rejecting]).call(Method::PUT, "/x").send().await.unwrap_err();

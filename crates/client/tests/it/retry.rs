@@ -1,6 +1,7 @@
 //! Retries: which requests the client retries, on which endpoint, and with which headers.
 
 use client::Outcome;
+use client::etcd::{DeleteRequest, Etcd, PutRequest};
 use client::http::{Client, Config, Path};
 use http::Method;
 use telemetry::metrics::{Format, Registry};
@@ -57,15 +58,67 @@ async fn unsent_write_is_retried_on_other_endpoint() {
 async fn write_with_unknown_outcome_is_retried_only_with_idempotency_key() {
     let peer = ScriptedServer::start([Step::HangUp, Step::HangUp, ok("stored")]).await;
     let client = client(&[&peer]);
-    let error = client.call(Method::POST, "/x").body("text/plain", "m").send().await.unwrap_err();
+    let send = client.call(Method::POST, "/v1/queues/jobs/messages").body("text/plain", "m");
+    let error = send.clone().send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("indeterminate", Outcome::Unknown));
     assert_eq!(peer.received().len(), 1);
-    let keyed = client.call(Method::POST, "/x").body("text/plain", "m").idempotency_key("k-1");
+    let keyed = send.idempotency_key("k-1");
     assert_eq!(keyed.send().await.unwrap().body, "stored");
     let received = peer.received();
     assert_eq!(received.len(), 3);
     assert!(received[1..].iter().all(|request| request.header("idempotency-key") == Some("k-1")));
     assert!(received.iter().all(|request| request.body == "m"));
+}
+
+#[tokio::test]
+async fn write_of_key_is_retried_with_one_generated_idempotency_key() {
+    let peer = ScriptedServer::start([Step::HangUp, ok("stored")]).await;
+    let client = client(&[&peer]);
+    for method in [Method::PUT, Method::DELETE] {
+        client.call(method, "/v1/kv/a").send().await.unwrap();
+    }
+    let received = peer.received();
+    let keys: Vec<_> =
+        received.iter().map(|sent| sent.header("idempotency-key").unwrap()).collect();
+    assert!(
+        matches!(keys[..], [first, retry, next] if first == retry && first != next),
+        "{keys:?}"
+    );
+}
+
+#[tokio::test]
+async fn write_that_ignores_idempotency_key_is_not_resent() {
+    for (method, path) in [
+        (Method::PUT, "/v1/queues/jobs"),
+        (Method::DELETE, "/v1/routes/shop"),
+        (Method::POST, "/v1/live/publish/prices"),
+    ] {
+        let peer = ScriptedServer::start([Step::HangUp, ok("done")]).await;
+        let call = client(&[&peer]).call(method, path).idempotency_key("k");
+        assert_eq!(call.send().await.unwrap_err().outcome, Outcome::Unknown, "{path}");
+        assert_eq!(peer.received().len(), 1, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn generated_key_is_dropped_after_rejection_unless_write_may_be_applied() {
+    let peer = ScriptedServer::start([rate_limited(1), ok("stored")]).await;
+    client(&[&peer]).call(Method::PUT, "/v1/kv/a").send().await.unwrap();
+    assert_eq!(peer.received()[1].header("idempotency-key"), None);
+
+    let peer = ScriptedServer::start([Step::HangUp, rate_limited(300), ok("stored")]).await;
+    let error = client(&[&peer]).call(Method::PUT, "/v1/kv/a").send().await.unwrap_err();
+    assert_eq!((error.outcome, peer.received().len()), (Outcome::Unknown, 2));
+}
+
+#[tokio::test]
+async fn etcd_write_is_not_resent_after_lost_response() {
+    let peer = ScriptedServer::start([Step::HangUp]).await;
+    let etcd = Etcd::new([peer.url()]).unwrap();
+    let put = etcd.put(&PutRequest::new("a", "1")).await.unwrap_err();
+    let delete = etcd.delete(&DeleteRequest::key("a")).await.unwrap_err();
+    assert_eq!([put.outcome, delete.outcome], [Outcome::Unknown; 2]);
+    assert_eq!(peer.received().len(), 2);
 }
 
 #[tokio::test]
@@ -129,7 +182,7 @@ async fn truncated_response_is_retried() {
 async fn body_above_stream_replay_limit_is_retried_in_full() {
     let body = "x".repeat(2 * resilience::retry::REPLAY_BYTES_MAX);
     let peer = ScriptedServer::start([Step::HangUp, ok("stored")]).await;
-    let call = client(&[&peer]).call(Method::PUT, "/x").body("text/plain", body.clone());
+    let call = client(&[&peer]).call(Method::PUT, "/v1/kv/a").body("text/plain", body.clone());
     assert_eq!(call.send().await.unwrap().body, "stored");
     assert!(peer.received()[1].body == body);
 }

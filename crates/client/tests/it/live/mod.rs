@@ -9,6 +9,7 @@ mod guards;
 mod live_subjects;
 mod producer;
 mod replica;
+mod resend;
 mod stores;
 
 async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
