@@ -77,6 +77,8 @@ pub(crate) struct OutboundRequest {
     /// The client's own deadline.
     pub deadline: Option<std::time::Instant>,
     pub repeat: Repeat,
+    /// The gateway has built the request so that a second execution is harmless, whatever its operation.
+    pub is_deduplicated: bool,
     pub upgrade: Option<Upgrade>,
     /// The upstream may delay its response until an event occurs.
     pub is_long_poll: bool,
@@ -107,6 +109,7 @@ impl OutboundRequest {
         Self {
             upstream: service.to_owned(),
             repeat: Repeat::of(&head.method, &head.headers),
+            is_deduplicated: false,
             head: Box::new(head),
             body: RequestBody::new(full(body)),
             policy: SERVICE_POLICY,
@@ -147,7 +150,10 @@ impl Gateway {
         };
         let plan = self.plan(&outbound, SystemClock.now());
         let call = Call::new(upstream, outbound.head, outbound.body, plan);
-        let call = Box::new(Call { upgrade: outbound.upgrade, ..call });
+        let mut call = Box::new(Call { upgrade: outbound.upgrade, ..call });
+        if !outbound.is_deduplicated {
+            call.restrict_resends();
+        }
         let mirrored =
             outbound.mirror.map(|service| Box::new(MirroredRequest::new(service, &call)));
         PreparedCall::Ready { call, mirrored }

@@ -41,7 +41,8 @@
 //! # Invariants
 //!
 //! - Proxied bodies are streamed. At most 64 KiB of a request is buffered for retries.
-//! - A request that may have been executed is retried only if it is idempotent.
+//! - A request that may have been executed is retried only if it is idempotent. A write to a Quartet
+//!   service must also be deduplicated or harmless (`call::resend`).
 //! - A response that is truncated upstream is also truncated downstream.
 //! - A request that cannot be authenticated never reaches the upstream of a protected route.
 //! - A public listener does not expose a service that relies on being on loopback (`upstream::exposure`).

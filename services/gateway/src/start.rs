@@ -47,7 +47,7 @@ use crate::routing::registry::Registry;
 use crate::routing::routes_file::FileContents;
 use crate::routing::table::{DASHBOARD, RouteTable, SERVICES};
 use crate::rpc::Rpc;
-use crate::rpc::async_calls::{AsyncCalls, Vault, Worker};
+use crate::rpc::async_calls::{AsyncCalls, KeyRing, Vault, Worker};
 use crate::rpc::schema::Schemas;
 use crate::sites::{SiteUpdater, Sites, wait_for_uncached, watch_stored};
 use crate::ui::{self, Dashboard};
@@ -240,8 +240,10 @@ fn start_async_calls(rpc: &Rpc, context: &Context<Settings>) -> Result<AsyncCall
     let vault = Vault {
         service_token: context.token_file("service_token_file", &config.service_token_file)?,
         sealing_keys: watch_sealing_keys(context)?,
+        key_ring: Arc::new(KeyRing::load(&config.base.data_dir)),
         authenticates: !config.auth.tokens_file.is_empty(),
     };
+    maintain_key_ring(&vault, context);
     let webhooks = webhook_client(context)?;
     let async_calls = AsyncCalls::new(rpc.clone(), webhooks, vault);
     let worker = Worker {
@@ -253,6 +255,20 @@ fn start_async_calls(rpc: &Rpc, context: &Context<Settings>) -> Result<AsyncCall
     };
     context.tasks.spawn_until("consume_async_calls", context.draining.clone(), worker.run());
     Ok(async_calls)
+}
+
+/// Stores the sealing key of each service token, unless `acme.sealing_key_file` provides the keys.
+fn maintain_key_ring(vault: &Vault, context: &Context<Settings>) {
+    let (Some(token), None) = (vault.service_token.clone(), &vault.sealing_keys) else { return };
+    let key_ring = Arc::clone(&vault.key_ring);
+    if let Err(error) = key_ring.remember(&token.current()) {
+        tracing::warn!(error, "cannot store the sealing key of asynchronous calls");
+    }
+    // The watcher reloads the token first, because that was registered earlier.
+    context.file_watcher().watch_fn("service_token_file", move || {
+        key_ring.remember(&token.current())?;
+        Ok(false)
+    });
 }
 
 /// Reads and reloads `acme.sealing_key_file`, if it is set.

@@ -70,7 +70,8 @@ pub struct MethodSpec {
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
     /// If true, the gateway may retry a call whose response was lost. By default this follows from
-    /// `http_method`. Calls with an `Idempotency-Key` header are always retryable.
+    /// `http_method`. A synchronous call with an `Idempotency-Key` header is always retryable. If
+    /// false, an asynchronous call whose response was lost ends with `indeterminate`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotent: Option<bool>,
     /// JSON Schema for `data` (draft 2020-12 unless `$schema` specifies another). The gateway

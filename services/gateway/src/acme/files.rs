@@ -1,13 +1,13 @@
 //! A directory that only the gateway's user can read. A failed write is only logged, so that a full
 //! disk does not stop renewals.
 
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
+
+use crate::state_file::replace_private;
 
 pub(super) struct PrivateFiles {
     /// `None` if the gateway has no data directory.
@@ -41,7 +41,8 @@ impl PrivateFiles {
     pub(super) async fn write(&self, name: &str, content: Bytes) {
         let Some(file) = self.path(name) else { return };
         let target = file.clone();
-        let write = runtime::spawn_blocking("write_acme_file", move || replace(&target, &content));
+        let write =
+            runtime::spawn_blocking("write_acme_file", move || replace_private(&target, &content));
         if let Ok(Err(error)) = write.await {
             tracing::warn!(?file, %error, "cannot write the ACME file");
         }
@@ -79,16 +80,4 @@ fn read(file: &Path) -> Option<Vec<u8>> {
             None
         }
     }
-}
-
-fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    if let Some(directory) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    }
-    let temporary = path.with_extension("new");
-    let mut file =
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
 }

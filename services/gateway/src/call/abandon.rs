@@ -1,11 +1,11 @@
 //! Stops waiting for a Quartet node that the [monitor](crate::upstream::node_monitor) has ejected.
 //!
-//! **Invariant:** an abandoned write is resent only with an idempotency key. The node may still execute
-//! it when it recovers, so even a resent `PUT` could overwrite a later write of the same client.
+//! **Invariant:** an abandoned write is resent only if it is [deduplicated or harmless](super::resend).
+//! The node may still execute it when it recovers, even after a later write of the same client.
 
 use std::time::{Duration, Instant};
 
-use resilience::retry::IDEMPOTENCY_KEY;
+use resilience::retry::Repeat;
 use resilience::{Clock as _, SystemClock};
 
 use crate::call::Call;
@@ -17,7 +17,7 @@ pub(super) const MIN_WAIT: Duration = Duration::from_millis(1_500);
 
 /// Returns true if the request is harmless when it is executed again at any later time.
 pub(super) fn may_resend(call: &Call) -> bool {
-    call.head.method.is_safe() || call.head.headers.contains_key(IDEMPOTENCY_KEY)
+    call.head.method.is_safe() || call.repeat() == Repeat::Safe
 }
 
 /// Resolves to the reason when an attempt that started at `start` must be abandoned.

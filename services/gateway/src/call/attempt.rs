@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use api::headers::{ATTEMPT, DEADLINE_MS, EVENT_STREAM, GRPC_TIMEOUT};
+use api::headers::{ATTEMPT, DEADLINE_MS, EVENT_STREAM, GRPC_TIMEOUT, IDEMPOTENCY_KEY};
 use chassis::problem::chain;
 use chassis::sse::Endless;
 use chassis::timer::{timeout_at, without_timer};
@@ -43,6 +43,7 @@ use crate::upstream::{InFlight, Pick};
 
 const ATTEMPT_HEADER: HeaderName = HeaderName::from_static(ATTEMPT);
 const FIRST_ATTEMPT: HeaderValue = HeaderValue::from_static("1");
+const KEY_HEADER: HeaderName = HeaderName::from_static(IDEMPOTENCY_KEY);
 const DEADLINE_HEADER: HeaderName = HeaderName::from_static(DEADLINE_MS);
 
 /// Quartet's services are sent a long deadline this much earlier. Their own 504 then arrives before
@@ -92,6 +93,8 @@ pub(crate) enum AttemptError {
     Unverified { endpoint: String, source: CheckoutError },
     #[error("the gateway is shutting down")]
     ShuttingDown { sent: bool },
+    #[error("an attempt had no definite result, and its retry got {status}")]
+    RetryRejected { status: StatusCode },
 }
 
 impl AttemptError {
@@ -112,6 +115,7 @@ impl AttemptError {
             | Self::DeadlineExpired
             | Self::BodyGone
             | Self::ShuttingDown { .. }
+            | Self::RetryRejected { .. }
             | Self::NotExposed { .. }
             | Self::UnexpectedUpgrade { .. } => Failure::Final,
         }
@@ -138,7 +142,8 @@ impl AttemptError {
             | Self::Client(_)
             | Self::DeadlineExpired
             | Self::BodyGone
-            | Self::ShuttingDown { .. } => self.to_string(),
+            | Self::ShuttingDown { .. }
+            | Self::RetryRejected { .. } => self.to_string(),
         }
     }
 
@@ -155,7 +160,7 @@ impl AttemptError {
             Self::DeadlineExpired => "deadline_exceeded",
             Self::BodyGone => "body_gone",
             Self::Checkout { .. } => "connect_failed",
-            Self::Refused { .. } => "refused",
+            Self::Refused { .. } | Self::RetryRejected { .. } => "refused",
             Self::NotSent { .. } | Self::Lost { .. } => "connection_lost",
             Self::Timeout { .. } | Self::Abandoned { .. } => "timeout",
             Self::UnexpectedUpgrade { .. } => "wrong_protocol",
@@ -382,6 +387,9 @@ async fn send(
         let needs_new_connection =
             hit_header_limit || (connection.reused && !cause.is_some_and(h2::Error::is_reset));
         if needs_new_connection && may_resend(call, unsent, freshness) {
+            if !unsent {
+                call.resend.record_unknown_outcome();
+            }
             freshness = connection.replacement();
             now = SystemClock.now();
             continue;
@@ -459,13 +467,13 @@ fn may_resend(call: &Call, unsent: bool, freshness: Freshness) -> bool {
 }
 
 fn may_replay(call: &Call) -> bool {
-    call.plan.repeat == Repeat::Safe
+    call.repeat() == Repeat::Safe
         && call.body.state() == BodyState::Complete
         && call.upgrade.is_none()
 }
 
-/// Builds the request of one attempt: the call's headers plus framing, attempt number, deadline and
-/// trace context.
+/// Builds the request of one attempt: the call's headers plus framing, attempt number, added key,
+/// deadline and trace context.
 fn request(
     call: &Call,
     pick: &Pick,
@@ -486,6 +494,9 @@ fn request(
     set_framing(&mut headers, &request, is_http2);
     let attempt = if number == 0 { FIRST_ATTEMPT } else { HeaderValue::from(number + 1) };
     headers.insert(ATTEMPT_HEADER, attempt);
+    if let Some(key) = call.resend.key() {
+        headers.insert(KEY_HEADER, key.clone());
+    }
     if call.plan.send_deadline
         && let Some(deadline) = call.plan.timeouts.announced(&call.body.upload())
     {
@@ -574,6 +585,8 @@ fn finish_attempt(
     if call.plan.is_service && status.is_success() {
         pick.endpoint.value.record_node_header(&head.headers);
         pick.endpoint.value.node_health.record_response();
+    } else if status.is_success() {
+        call.upstream.record_node_header(&head.headers);
     }
     let attribution = Attribution::of_response(call, start, status, &head.headers);
     attribution.record(call, pick, || describe(status, &head.headers));

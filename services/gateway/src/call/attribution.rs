@@ -95,6 +95,7 @@ impl Attribution {
             | AttemptError::NotExposed { .. }
             | AttemptError::Unverified { .. }
             | AttemptError::ShuttingDown { .. }
+            | AttemptError::RetryRejected { .. }
             | AttemptError::Checkout { source: CheckoutError::Busy { .. }, .. } => Self::Unrelated,
             AttemptError::Checkout { source: CheckoutError::Connect(cause), .. }
                 if cause.raw_os_error().is_some_and(|code| OUT_OF_DESCRIPTORS.contains(&code)) =>

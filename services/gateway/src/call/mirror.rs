@@ -12,7 +12,7 @@ use api::headers::MIRRORED;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
-use resilience::retry::{self, BodyState};
+use resilience::retry::{self, BodyState, Repeat};
 use resilience::{Clock, SystemClock};
 use runtime::Spawn as _;
 use telemetry::trace::{InSpan as _, Span};
@@ -74,6 +74,7 @@ impl Mirrors {
             },
             retry: retry::Policy { retries_max: 0, ..mirrored.plan.retry },
             is_service: SERVICES.contains(&upstream.name()),
+            repeat: Repeat::Unsafe,
             hedge: false,
             send_deadline: true,
             ..mirrored.plan

@@ -3,8 +3,8 @@
 //! Each [`attempt`](mod@attempt) picks its endpoint again, so a retry goes to another endpoint if
 //! there is one. `resilience::retry` decides what may be retried: any request that was never
 //! written, and an idempotent request (by method or `Idempotency-Key`) while its body can be
-//! replayed. A retry draws on the upstream's retry budget, unless the request was never sent and
-//! another endpoint is available.
+//! replayed. [`resend`] narrows that for writes to Quartet's services. A retry draws on the upstream's
+//! retry budget, unless the request was never sent and another endpoint is available.
 //!
 //! [`attribution`] decides whether a failure counts against the endpoint. The response streams back
 //! through [`response_body`], or becomes a tunnel in [`upgrade`].
@@ -16,6 +16,7 @@ mod attribution;
 mod error_span;
 mod large_claims;
 pub(crate) mod mirror;
+mod resend;
 mod response_body;
 pub(crate) mod timeouts;
 mod upgrade;
@@ -37,6 +38,7 @@ pub(crate) use self::attempt::AttemptError;
 use self::attempt::{NotProcessed, attempt};
 use self::attempt_span::AttemptKind;
 pub(crate) use self::attempt_span::UrlTemplate;
+use self::resend::ResendState;
 use self::timeouts::Timeouts;
 use crate::message::body::BoxBody;
 use crate::message::grpc;
@@ -57,6 +59,7 @@ pub(crate) struct Call {
     pub upgrade: Option<Upgrade>,
     /// The endpoints that the attempts have used, and those whose failure has been counted.
     pub tried: Tried,
+    pub resend: ResendState,
 }
 
 /// The timeouts and the retry, hedging and load balancing policy of a call.
@@ -102,7 +105,8 @@ impl Call {
         body: RequestBody,
         plan: Plan,
     ) -> Self {
-        Self { upstream, head, body, plan, upgrade: None, tried: Tried::default() }
+        let resend = ResendState::default();
+        Self { upstream, head, body, plan, upgrade: None, tried: Tried::default(), resend }
     }
 }
 
@@ -194,15 +198,13 @@ pub(crate) async fn call(call: &Call, metrics: &Metrics) -> Result<Response<BoxB
     let mut kind = AttemptKind::First;
     // Boxed, like the other state of retries and hedging, so that it costs the first attempt nothing.
     let mut last: Option<Box<AttemptResult>> = None;
-    // Set once any attempt may have been executed.
-    let mut outcome_unknown = false;
     loop {
         let pick = match pick_endpoint(call, kind, metrics) {
             Ok(pick) => pick,
             Err(error) => {
                 not_attempted(call.upstream.name(), Skipped::from(&error));
                 let result = last.map_or_else(|| Err(error.into()), |last| *last);
-                return finish(call, result, outcome_unknown);
+                return finish(call, result);
             }
         };
         let endpoint = Arc::clone(&pick.endpoint);
@@ -214,30 +216,36 @@ pub(crate) async fn call(call: &Call, metrics: &Metrics) -> Result<Response<BoxB
             // Boxed, because the allocator is ten times faster for futures of up to 1 KiB.
             _ => Box::pin(attempt(call, pick, kind)).await,
         };
-        let Some(failure) = failure_of(&result) else {
-            return finish(call, result, outcome_unknown);
-        };
-        outcome_unknown |= may_have_executed(failure);
+        let failure = failure_of(&result);
+        if failure != Some(Failure::NotSent) && call.withdraw_key_after(&result) {
+            last = Some(Box::new(result));
+            continue;
+        }
+        let Some(failure) = failure else { return finish(call, result) };
+        if may_have_executed(call, failure, &result) {
+            call.resend.record_unknown_outcome();
+        }
+        let repeat = call.repeat_after(&result);
         metrics.attempt_failed(call.upstream.name(), &call.upstream.calls);
         let was_abandoned = is_abandoned(&result);
         let result = last.take().map_or(result, |abandoned| *abandoned);
         if was_abandoned && !abandon::may_resend(call) {
             not_retried(call.upstream.name(), Stop::NotRepeatable);
-            return finish(call, result, outcome_unknown);
+            return finish(call, result);
         }
         let latency = endpoint.latency(SystemClock.now());
         // A request that was never sent, or only to an ejected node, adds no load to the service.
         let is_free = (failure == Failure::NotSent || was_abandoned)
             && call.upstream.has_other_than(&endpoint.key);
-        let wait = match decide(call, failure, retries, &endpoint.key, latency) {
+        let wait = match decide(call, failure, repeat, retries, &endpoint.key, latency) {
             Decision::RetryAfter(wait) if is_free || call.upstream.budget().try_take() => wait,
             Decision::RetryAfter(_) => {
                 not_retried(call.upstream.name(), Stop::Budget);
-                return finish(call, result, outcome_unknown);
+                return finish(call, result);
             }
             Decision::Stop(reason) => {
                 not_retried(call.upstream.name(), reason);
-                return finish(call, result, outcome_unknown);
+                return finish(call, result);
             }
         };
         metrics.retried(call.upstream.name(), &call.upstream.calls);
@@ -321,6 +329,7 @@ fn failure_of(result: &AttemptResult) -> Option<Failure> {
 fn decide(
     call: &Call,
     failure: Failure,
+    repeat: Repeat,
     retries: u32,
     endpoint: &EndpointKey,
     latency: Duration,
@@ -340,35 +349,30 @@ fn decide(
     let remaining = deadline.remaining(SystemClock.now()).unwrap_or_default();
     // The latency estimate of a failed endpoint includes its penalty, so it is capped.
     let typical = latency.min(Duration::from_millis(50));
-    let state = retry::Call {
-        repeat: call.plan.repeat,
-        body: call.body.state(),
-        retries,
-        remaining,
-        typical,
-    };
+    let state = retry::Call { repeat, body: call.body.state(), retries, remaining, typical };
     call.plan.retry.decide(state, failure, system_random())
 }
 
-/// Returns true if the request may have been executed. A 503 states that it was not. A 502 or 504
-/// comes from an intermediary, which cannot know.
-fn may_have_executed(failure: Failure) -> bool {
+/// Returns true if the request may have been executed. A 503 states that it was not, unless it comes
+/// from a proxy in front of a Quartet node. The sender of a 502 or 504 cannot know.
+fn may_have_executed(call: &Call, failure: Failure, result: &AttemptResult) -> bool {
     match failure {
         Failure::NotSent | Failure::Rejected { .. } | Failure::Final => false,
-        Failure::NoResponse => true,
-        Failure::Status { status, .. } => {
-            matches!(status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT)
-        }
+        Failure::NoResponse
+        | Failure::Status {
+            status: StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT, ..
+        } => true,
+        Failure::Status { .. } => call.plan.is_service && !call.is_rejected(result),
     }
 }
 
 /// Converts the last attempt into the result of the call.
-fn finish(
-    call: &Call,
-    result: AttemptResult,
-    outcome_unknown: bool,
-) -> Result<Response<BoxBody>, CallError> {
+fn finish(call: &Call, result: AttemptResult) -> Result<Response<BoxBody>, CallError> {
+    let outcome_unknown = call.resend.may_be_executed();
+    let hides_write = outcome_unknown && !call.head.method.is_safe() && call.is_rejected(&result);
     let source = match result {
+        // The client would conclude that the write was not applied.
+        Ok(response) if hides_write => AttemptError::RetryRejected { status: response.status() },
         Ok(response) => return Ok(response),
         Err(source) => source,
     };

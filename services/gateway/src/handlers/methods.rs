@@ -73,7 +73,8 @@ pub(super) async fn get_one(
 /// Register or replace an RPC method
 ///
 /// Stores the definition in the coordinator, from which every gateway loads it. Omitted fields take
-/// their defaults; use `PATCH` to change individual fields.
+/// their defaults; use `PATCH` to change individual fields. A request without a body returns an
+/// existing method unchanged.
 #[utoipa::path(
     put,
     path = "/v1/methods/{name}",
@@ -101,9 +102,14 @@ pub(super) async fn put(
     body: Replacement,
 ) -> Result<Representation, Problem> {
     reject_built_in(&name)?;
-    let spec: MethodSpec = body.settings(&[("name", name.as_str())], &["built_in", "summary"])?;
-    let status = methods.put(&name, &spec, &options).await?.into();
-    Ok(represent(registered(name.into(), spec)).with_status(status))
+    let spec = body.settings::<MethodSpec>(&[("name", name.as_str())], &["built_in", "summary"]);
+    let (outcome, spec) = if body.is_absent() {
+        methods.create(&name, spec, &options).await?
+    } else {
+        let spec = spec?;
+        (methods.put(&name, &spec, &options).await?, spec)
+    };
+    Ok(represent(registered(name.into(), spec)).with_status(outcome.into()))
 }
 
 /// Update an RPC method

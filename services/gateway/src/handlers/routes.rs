@@ -92,7 +92,8 @@ pub(super) async fn get_one(
 /// Create or replace a route
 ///
 /// Stores the route in the coordinator, from which every gateway loads it without interrupting
-/// requests. Omitted fields take their defaults; use `PATCH` to change individual fields.
+/// requests. Omitted fields take their defaults; use `PATCH` to change individual fields. A request
+/// without a body returns an existing route unchanged.
 #[utoipa::path(
     put,
     path = "/v1/routes/{name}",
@@ -130,10 +131,15 @@ pub(super) async fn put(
     body: Replacement,
 ) -> Result<Representation, Problem> {
     let identity = [("name", name.as_str())];
+    let routes = routes.with_context_check(file.context_check(&sites));
+    if body.is_absent() {
+        file.reject_if_defined(&name)?;
+        let (outcome, spec) = routes.create(&name, body.settings(&identity, &[]), &options).await?;
+        return Ok(represent(name, RouteSource::Coordinator, spec).with_status(outcome.into()));
+    }
     let spec: RouteSpec = body.settings(&identity, &["source"])?;
     file.reject_if_defined(&name)?;
     let replaced = replaced_fields(&headers)?;
-    let routes = routes.with_context_check(file.context_check(&sites));
     let (outcome, spec) = if replaced.is_empty() && !password_hashes::has_placeholder(&spec) {
         (routes.put(&name, &spec, &options).await?, spec)
     } else {

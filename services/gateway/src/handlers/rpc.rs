@@ -31,8 +31,8 @@ pub(super) fn router() -> Router<super::State> {
 /// `RpcResponse` whose HTTP status reflects the outcome.
 ///
 /// **Retries.** The gateway forwards the `Idempotency-Key` header and retries such a call if its
-/// response is lost. The service must deduplicate the retries. Quartet's services, and therefore
-/// the built-in methods, do so for at least 5 minutes.
+/// response is lost. The service must deduplicate the retries. The built-in methods do so for at least
+/// 5 minutes. The gateway does not resend a write that a Quartet service would apply twice.
 ///
 /// **Batches.** An array of 1 to 100 calls returns 200 with an array of results in the same order.
 /// Up to 16 calls run concurrently. Each call gets the batch's `Idempotency-Key` with its index
@@ -40,7 +40,8 @@ pub(super) fn router() -> Router<super::State> {
 ///
 /// **Asynchronous calls.** With `Prefer: respond-async`, the gateway stores the call in the broker
 /// and returns 202 with the `Location` of the result, which is retained for 1 hour. Any gateway may
-/// execute the call, at least once and always with the same `Idempotency-Key`. Resending a call
+/// execute the call, always with the same `Idempotency-Key`. While the service is unavailable, the
+/// gateways retry the call for 1 hour, after which its result is an error. Resending a call
 /// with the same key returns the same ID; reusing the key with different data fails with 422. The call
 /// runs with the credentials of the client that submitted it.
 #[utoipa::path(
@@ -92,13 +93,17 @@ pub(super) async fn call(
         OneOrMany::One(call) if is_async => store(&async_calls, call, client, &headers).await,
         OneOrMany::One(call) => {
             reject_callback(&call)?;
-            Ok(respond(rpc.call(call, Caller { headers, deadline }, &clock).await))
+            Ok(respond(
+                rpc.call(call, Caller { headers, deadline, is_queued: false }, &clock).await,
+            ))
         }
         OneOrMany::Many(_) if is_async => {
             let detail = "a batch cannot be asynchronous; send each call in a separate request";
             Err(Problem::new(Code::InvalidRequest, detail))
         }
-        OneOrMany::Many(calls) => batch(&rpc, calls, Caller { headers, deadline }, &clock).await,
+        OneOrMany::Many(calls) => {
+            batch(&rpc, calls, Caller { headers, deadline, is_queued: false }, &clock).await
+        }
     };
     Ok((called, response).into_response())
 }
@@ -121,8 +126,8 @@ async fn batch(
     }
     calls.iter().try_for_each(reject_callback)?;
     let results = (0..).zip(calls).map(|(index, call)| {
-        let caller =
-            Caller { headers: with_indexed_key(&caller.headers, index), deadline: caller.deadline };
+        let headers = with_indexed_key(&caller.headers, index);
+        let caller = Caller { headers, deadline: caller.deadline, is_queued: false };
         async move { rpc.call(call, caller, clock).await.envelope }
     });
     let results: Vec<RpcResponse> =
@@ -163,8 +168,8 @@ fn reject_callback(call: &RpcRequest) -> Result<(), Problem> {
     ),
     responses(
         (status = 200, description = "The call has completed; `status` shows whether it succeeded", body = RpcResponse),
-        (status = 202, description = "The call is queued or running", body = RpcPending),
-        (status = 404, description = "The call does not exist, has expired or belongs to another client (`call-not-found`)"),
+        (status = 202, description = "The call is queued, running or waiting for a retry", body = RpcPending),
+        (status = 404, description = "The call does not exist, its result has expired, or it belongs to another client (`call-not-found`)"),
     )
 )]
 // The function name is the OpenAPI operation ID.

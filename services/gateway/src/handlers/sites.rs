@@ -72,7 +72,8 @@ pub(super) async fn get_one(
 
 /// Create or replace a site
 ///
-/// Stores the site in the coordinator, from which every gateway loads it.
+/// Stores the site in the coordinator, from which every gateway loads it. A request without a body
+/// only creates the site, and returns an existing one unchanged.
 #[utoipa::path(
     put,
     path = "/v1/sites/{host}",
@@ -103,7 +104,12 @@ pub(super) async fn put(
     let spec: SiteSpec =
         body.settings(&[("host", host.as_str())], &["source", "certificate_status"])?;
     reject_if_in_file(&sites, &host)?;
-    let outcome = checked(&sites, &routes).put(&host, &spec, &options).await?;
+    let registry = checked(&sites, &routes);
+    let (outcome, spec) = if body.is_absent() {
+        registry.create(&host, Ok(spec), &options).await?
+    } else {
+        (registry.put(&host, &spec, &options).await?, spec)
+    };
     Ok(represent(&sites, &host, spec).with_status(outcome.into()))
 }
 

@@ -14,7 +14,7 @@ use futures_util::task::AtomicWaker;
 use http::request::Parts;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
-use resilience::retry::{BodyState, ReplayBody, ReplayError, ReplayHandle};
+use resilience::retry::{BodyState, REPLAY_BYTES_MAX, ReplayBody, ReplayError, ReplayHandle};
 
 use crate::message::body::{BoxBody, SendBody, boxed, error_to_forward};
 use crate::message::headers::{is_identity, remove_all};
@@ -33,6 +33,7 @@ pub(crate) struct RequestBody(Option<Replayable>);
 struct Replayable {
     body: ReplayHandle<Inbound>,
     state: Arc<InboundState>,
+    fits_buffer: bool,
 }
 
 impl RequestBody {
@@ -56,13 +57,20 @@ impl RequestBody {
         if body.is_end_stream() {
             return Self::EMPTY;
         }
+        let fits_buffer =
+            body.size_hint().upper().is_some_and(|len| len <= REPLAY_BYTES_MAX as u64);
         let state = Arc::new(InboundState { error: OnceLock::new(), upload });
         let body = Inbound { body: boxed(body), state: Arc::clone(&state) };
-        Self(Some(Replayable { body: ReplayHandle::new(body), state }))
+        Self(Some(Replayable { body: ReplayHandle::new(body), state, fits_buffer }))
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_none()
+    }
+
+    /// Returns true if the body is known to be small enough for a replay.
+    pub(crate) fn fits_buffer(&self) -> bool {
+        self.0.as_ref().is_none_or(|inner| inner.fits_buffer)
     }
 
     /// Returns the progress of the client's upload.

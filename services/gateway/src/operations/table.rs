@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use chassis::find_header;
 use chassis::operations::{Actions, LongPoll, Operation};
+use client::resend::matches;
 use http::Method;
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -177,19 +178,4 @@ impl Segment {
 /// Returns a key that is smaller for the route that wins if two routes match one path.
 fn precedence(route: &str) -> Vec<Segment> {
     route.split('/').map(Segment::of).collect()
-}
-
-/// Returns true if `path` matches `route`. Like the services, it ignores a trailing slash.
-fn matches(route: &str, path: &str) -> bool {
-    let mut segments = path.trim_end_matches('/').split('/');
-    for expected in route.trim_end_matches('/').split('/') {
-        let Some(segment) = segments.next() else { return false };
-        match Segment::of(expected) {
-            Segment::Wildcard => return true,
-            Segment::Parameter if segment.is_empty() => return false,
-            Segment::Literal if segment != expected => return false,
-            Segment::Parameter | Segment::Literal => (),
-        }
-    }
-    segments.next().is_none()
 }

@@ -121,6 +121,7 @@ pub(super) fn prepare(
         has_route_timeout: forwarding.has_route_timeout,
         deadline,
         repeat,
+        is_deduplicated: false,
         upgrade,
         is_long_poll: forwarding.is_long_poll,
         is_untimed_grpc,

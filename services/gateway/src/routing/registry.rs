@@ -342,6 +342,42 @@ impl<T: Document> Registry<T> {
         Ok(if existed { PutOutcome::Replaced } else { PutOutcome::Created })
     }
 
+    /// Executes a `PUT` without a body, which only creates. An existing document is returned unchanged.
+    /// `defaults` is the document that has no settings, or the reason why there is no such document.
+    pub(crate) async fn create(
+        &self,
+        name: &impl Key,
+        defaults: Result<T, Problem>,
+        options: &WriteOptions,
+    ) -> Result<(PutOutcome, T), Problem> {
+        let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
+        let key = self.key(name);
+        for _ in 0..PATCH_ATTEMPTS {
+            let stored = etcd.get(key.as_bytes()).await.map_err(not_applied)?;
+            options.check(stored.as_ref().map(|stored| stored_tag::<T>(&stored.value)))?;
+            if let Some(stored) = stored {
+                let unchanged = Update::<T> { patch: None, replaced: &[], initial: None };
+                let (document, _json) = unchanged.apply(&stored.value)?;
+                self.wait_until_visible(stored.mod_revision).await;
+                return Ok((PutOutcome::Replaced, document));
+            }
+            let Ok(document) = &defaults else { break };
+            self.check_new(name, document)?;
+            if self.loaded().await?.entries.len() >= MAX_DOCUMENTS {
+                return Err(RegistryError::TooMany.into());
+            }
+            if options.is_dry_run() {
+                return Ok((PutOutcome::Created, document.clone()));
+            }
+            let put = PutRequest::new(key.as_str(), T::to_stored(json!(document)).to_string());
+            if let Some(revision) = swap(etcd, &key, 0, TxnOp::Put(put)).await? {
+                self.wait_until_visible(revision).await;
+                return Ok((PutOutcome::Created, document.clone()));
+            }
+        }
+        Err(defaults.err().unwrap_or_else(|| RegistryError::Contended.into()))
+    }
+
     /// Returns a private copy of the documents. Fails if a write could not reach the coordinator.
     pub(crate) async fn draft(&self) -> Result<Draft<T>, RegistryError> {
         let mut draft = Draft {
@@ -438,14 +474,12 @@ impl<T: Document> Registry<T> {
     /// Deletes a document. Returns false if it did not exist.
     pub(crate) async fn delete(&self, name: &str) -> Result<bool, RegistryError> {
         let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
-        let existed = self.current().entries.contains_key(name);
         let request = DeleteRequest::key(format!("{}{name}", self.prefix));
         let reply = etcd.delete(&request).await.map_err(write_error)?;
         if reply.deleted > 0 {
             self.wait_until_visible(reply.header.revision).await;
         }
-        // A retry after a lost response deletes nothing, although the first attempt did.
-        Ok(reply.deleted > 0 || existed)
+        Ok(reply.deleted > 0)
     }
 
     fn key(&self, name: &impl Key) -> String {

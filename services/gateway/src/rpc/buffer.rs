@@ -73,7 +73,9 @@ pub(super) async fn buffer_response(
                 "the response from `{service}` exceeds {MAX_RESPONSE_BYTES} bytes; request less data, \
                  or call the service through a route"
             );
-            return Err(Problem::new(Code::BadGateway, detail));
+            return Err(
+                Problem::new(Code::BadGateway, detail).with("max_bytes", MAX_RESPONSE_BYTES)
+            );
         }
         reserve(data.len(), access)?;
         buffered.extend_from_slice(&data);

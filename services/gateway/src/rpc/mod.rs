@@ -7,6 +7,7 @@
 pub(crate) mod async_calls;
 mod buffer;
 pub(crate) mod builtin;
+mod progress;
 pub(crate) mod request;
 pub(crate) mod schema;
 pub(crate) mod template;
@@ -36,6 +37,7 @@ use crate::timestamp::rfc3339;
 
 use self::buffer::{Access, buffer_response, check_total};
 use self::builtin::Builtin;
+use self::progress::{Progress, Repeatability};
 use self::request::MethodRequest;
 use self::schema::Schemas;
 use self::template::Template;
@@ -59,6 +61,8 @@ pub(crate) struct Rpc {
 pub(crate) struct Caller {
     pub headers: HeaderMap,
     pub deadline: Option<std::time::Instant>,
+    /// The call is asynchronous, so the worker decides whether a write is sent again.
+    pub is_queued: bool,
 }
 
 /// The outcome of a call, before it is wrapped in the envelope.
@@ -66,6 +70,7 @@ struct Outcome {
     status: StatusCode,
     retry_after: Option<HeaderValue>,
     result: Result<Option<Box<RawValue>>, CallFailure>,
+    progress: Progress,
 }
 
 struct CallFailure {
@@ -83,6 +88,7 @@ pub(crate) struct Reply {
     pub envelope: RpcResponse,
     /// The cause of a failure, for the server span.
     pub failure: Option<telemetry::Failure>,
+    progress: Progress,
 }
 
 impl Reply {
@@ -97,7 +103,7 @@ enum Prepared {
     /// The call needs no upstream request.
     Completed(Outcome),
     /// The call sends this request to its service.
-    Send { outbound: Box<OutboundRequest>, result_format: ResultFormat },
+    Send { outbound: Box<OutboundRequest>, result_format: ResultFormat, idempotent: Option<bool> },
 }
 
 impl Prepared {
@@ -139,19 +145,47 @@ impl Rpc {
                     }
                     None => Prepared::Completed(Outcome::unknown_method(&call.method)),
                 },
-                Err(error) => Prepared::Completed(Outcome::problem(&error.into())),
+                Err(error) => {
+                    let outcome = Outcome::problem(&error.into());
+                    Prepared::Completed(Outcome { progress: Progress::NotExecuted, ..outcome })
+                }
             },
         };
         match prepared {
             Prepared::Completed(outcome) => outcome,
-            Prepared::Send { outbound, result_format } => {
-                let service = outbound.upstream.clone();
-                let access = Access::of(&outbound.head.method);
-                match fetch(self.gateway.clone(), *outbound).await {
-                    Ok((head, body)) => outcome_of(&service, &head, &body, &result_format)
-                        .reserve_beyond(body.len(), access),
-                    Err(problem) => Outcome::problem(&problem),
+            Prepared::Send { mut outbound, result_format, idempotent } => {
+                let repeatability = Repeatability::of(&self.gateway, &outbound, idempotent);
+                if caller.is_queued && repeatability != Repeatability::Idempotent {
+                    outbound.repeat = Repeat::Unsafe;
                 }
+                self.send(outbound, &result_format, repeatability).await
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        outbound: Box<OutboundRequest>,
+        result_format: &ResultFormat,
+        mut repeatability: Repeatability,
+    ) -> Outcome {
+        let service = outbound.upstream.clone();
+        let access = Access::of(&outbound.head.method);
+        let timeout = outbound.policy.timeout.min(self.gateway.shared.max_timeout);
+        let started = tokio::time::Instant::now();
+        let fetched = fetch(self.gateway.clone(), *outbound).await;
+        if started.elapsed() >= timeout {
+            repeatability = repeatability.after_probable_execution();
+        }
+        match fetched {
+            Ok((head, body)) => {
+                let outcome = outcome_of(&service, &head, &body, result_format);
+                let progress = Progress::of_response(head.status, repeatability);
+                Outcome { progress, ..outcome.reserve_beyond(body.len(), access) }
+            }
+            Err(problem) => {
+                let progress = Progress::of_problem(&problem, repeatability);
+                Outcome { progress, ..Outcome::problem(&problem) }
             }
         }
     }
@@ -223,7 +257,7 @@ fn prepare_builtin(method: Builtin, data: Option<Box<RawValue>>, caller: &Caller
         (Builtin::KvPut, Some(data)) => ResultFormat::KvPut(data),
         _ => ResultFormat::AsIs,
     };
-    Prepared::Send { outbound: Box::new(outbound), result_format }
+    Prepared::Send { outbound: Box::new(outbound), result_format, idempotent: None }
 }
 
 fn prepare_registered(spec: &MethodSpec, data: Option<&RawValue>, caller: &Caller) -> Prepared {
@@ -247,7 +281,11 @@ fn prepare_registered(spec: &MethodSpec, data: Option<&RawValue>, caller: &Calle
     if trace::is_recorded() {
         outbound.head.extensions.insert(UrlTemplate(spec.path.clone()));
     }
-    Prepared::Send { outbound: Box::new(outbound), result_format: ResultFormat::AsIs }
+    Prepared::Send {
+        outbound: Box::new(outbound),
+        result_format: ResultFormat::AsIs,
+        idempotent: spec.idempotent,
+    }
 }
 
 fn outbound(
@@ -301,6 +339,7 @@ fn outcome_of(
         status: if is_error { head.status } else { StatusCode::BAD_GATEWAY },
         retry_after: head.headers.get(RETRY_AFTER).cloned(),
         result: Err(CallFailure { error, code, cause, data }),
+        progress: Progress::Finished,
     }
 }
 
@@ -330,7 +369,12 @@ fn as_json(headers: &HeaderMap, body: &Bytes) -> Option<Box<RawValue>> {
 
 impl Outcome {
     fn ok(data: Option<Box<RawValue>>) -> Self {
-        Self { status: StatusCode::OK, retry_after: None, result: Ok(data) }
+        Self {
+            status: StatusCode::OK,
+            retry_after: None,
+            result: Ok(data),
+            progress: Progress::Finished,
+        }
     }
 
     /// Reserves the bytes by which JSON escapes or base64 made the result exceed `reserved`.
@@ -354,7 +398,7 @@ impl Outcome {
         let failed = CallFailure { error, code: code.to_string(), cause, data: None };
         let status =
             StatusCode::from_u16(code.status()).expect("problem codes have valid HTTP statuses");
-        Self { status, retry_after: None, result: Err(failed) }
+        Self { status, retry_after: None, result: Err(failed), progress: Progress::Invalid }
     }
 
     fn unknown_method(name: &str) -> Self {
@@ -383,6 +427,7 @@ fn wrap(id: Option<RpcId>, outcome: Outcome, unix_ms: u64) -> Reply {
         retry_after: outcome.retry_after.or(default),
         envelope: RpcResponse { id, status, data, error, code, timestamp },
         failure: None,
+        progress: outcome.progress,
     }
 }
 

@@ -29,6 +29,7 @@ use api::gateway::{
 use arc_swap::ArcSwap;
 use client::TlsConfig;
 use client::etcd::ClusterIdentity;
+use client::resend::KeyGenerator;
 use mutex::Mutex;
 use resilience::balance::{self, EndpointSet, Member, Picked, Sticky, Strategy, hash_of};
 use resilience::breaker::{self, State};
@@ -50,6 +51,12 @@ use self::pool::trust::{RouteTrusts, Trust};
 use self::pool::{Pool, PoolConfig, Tasks};
 use crate::metrics::{Metrics, RequestSeries, Truncations};
 use crate::operations::{OperationCatalog, ServiceOperations};
+
+/// The service under which the coordinator lists its Consul-compatible API.
+const CONSUL_SERVICE: &str = "consul";
+/// The paths of Quartet's APIs, on a node and through a gateway.
+const API_PREFIXES: [&str; 6] =
+    ["/v1/", "/v3", "/streams/", "/coordinator/", "/broker/", "/replica/"];
 
 /// One endpoint of an upstream.
 pub(crate) type Endpoint = balance::Endpoint<EndpointKey, EndpointData>;
@@ -228,6 +235,10 @@ pub(crate) struct Upstream {
     excluded: ArcSwap<Vec<ExcludedEndpoint>>,
     budget: BudgetHandle,
     hedges: HedgeHandle,
+    /// The idempotency keys that the gateway adds to writes.
+    pub(crate) keys: KeyGenerator,
+    /// A response has shown that an endpoint of this route or application is a Quartet node.
+    has_quartet_node: AtomicBool,
     /// Limits the requests that await response headers.
     concurrency: PermitCounter,
     pub(crate) calls: Arc<RequestSeries>,
@@ -308,6 +319,8 @@ impl Upstream {
             is_weighted: AtomicBool::new(false),
             excluded: ArcSwap::default(),
             hedges: HedgeHandle::new(hedge::Config::default(), budget.clone(), SystemClock),
+            keys: KeyGenerator::default(),
+            has_quartet_node: AtomicBool::new(false),
             concurrency: PermitCounter::new(settings.max_in_flight),
             calls,
             budget,
@@ -326,6 +339,20 @@ impl Upstream {
 
     pub(crate) fn hedges(&self) -> &HedgeHandle {
         &self.hedges
+    }
+
+    /// Records whether a successful response comes from a Quartet node.
+    pub(crate) fn record_node_header(&self, headers: &http::HeaderMap) {
+        if chassis::find_header(headers, api::headers::NODE).is_some() {
+            self.has_quartet_node.store(true, Relaxed);
+        }
+    }
+
+    /// Returns true if a request for `path` reaches an API of Quartet, although the upstream is not one of
+    /// the built-in services. A second gateway also names itself in the responses of its applications.
+    pub(crate) fn leads_to_quartet(&self, path: &str) -> bool {
+        (self.name == CONSUL_SERVICE || self.has_quartet_node.load(Relaxed))
+            && API_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
     }
 
     /// Acquires a concurrency permit, or returns `None` at the limit.

@@ -19,6 +19,8 @@ use crate::support::{Backend, Reply, gateway, gateway_with, http, problem};
 pub(crate) struct Queues {
     by_name: BTreeMap<String, Vec<Stored>>,
     acks: usize,
+    /// The time for which every delivered message has been in its queue.
+    pub(crate) age_minutes: u32,
 }
 
 struct Stored {
@@ -31,13 +33,15 @@ struct Stored {
 
 impl Stored {
     /// Marks the message as in flight, and returns its delivery.
-    fn deliver(&mut self) -> Value {
+    fn deliver(&mut self, age_minutes: u32) -> Value {
         self.in_flight = true;
         self.deliveries += 1;
         let data: Value = serde_json::from_str(&self.body).unwrap();
+        let ack_deadline =
+            format!("2026-01-01T{:02}:{:02}:30Z", age_minutes / 60, age_minutes % 60);
         json!({ "id": "1", "ack_id": self.id, "delivery": self.deliveries, "data": data,
                 "content_type": "application/json", "attributes": self.attributes,
-                "published_at": "", "ack_deadline": "" })
+                "published_at": "2026-01-01T00:00:00Z", "ack_deadline": ack_deadline })
     }
 }
 
@@ -50,7 +54,7 @@ impl Queues {
         let name = parts.next().unwrap().to_owned();
         let operation = parts.next();
         let body = String::from_utf8(received.body.clone()).unwrap();
-        if operation.is_none() {
+        if line.starts_with("PUT") {
             self.by_name.entry(name).or_default();
             return Reply::ok("{}");
         }
@@ -58,7 +62,8 @@ impl Queues {
             let missing = r#"{"code":"queue-not-found","type":"","title":"","status":404,"detail":"none","trace_id":""}"#;
             return Reply::status("404 Not Found", missing);
         };
-        match operation.unwrap() {
+        match operation.unwrap_or("settings") {
+            "settings" | "extend" => Reply::ok("{}"),
             "messages" => {
                 let id = received.header("x-dedup-id")[0].to_owned();
                 assert_eq!(received.header("x-correlation-id"), [&id]);
@@ -88,7 +93,8 @@ impl Queues {
             }
             "receive" => {
                 let next = queue.iter_mut().find(|stored| !stored.in_flight);
-                let messages: Vec<_> = next.map(Stored::deliver).into_iter().collect();
+                let messages: Vec<_> =
+                    next.map(|stored| stored.deliver(self.age_minutes)).into_iter().collect();
                 Reply::ok(&json!({ "messages": messages }).to_string())
             }
             "nack" => {

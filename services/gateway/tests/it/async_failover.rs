@@ -12,7 +12,9 @@ use crate::support::backend::response;
 use crate::support::{Backend, Reply, gateway_with, http};
 
 /// Starts a broker that delivers one call. `fault` gets each request line, and may replace the reply.
-async fn start_broker(fault: impl Fn(&str) -> Option<Reply> + Send + Sync + 'static) -> Backend {
+pub(crate) async fn start_broker(
+    fault: impl Fn(&str) -> Option<Reply> + Send + Sync + 'static,
+) -> Backend {
     let queues = Mutex::new(Queues::default());
     let receives = AtomicUsize::new(0);
     Backend::start(move |received| {
@@ -26,7 +28,7 @@ async fn start_broker(fault: impl Fn(&str) -> Option<Reply> + Send + Sync + 'sta
     .await
 }
 
-fn count(backend: &Backend, path: &str) -> usize {
+pub(crate) fn count(backend: &Backend, path: &str) -> usize {
     backend.received().iter().filter(|request| request.request_line().contains(path)).count()
 }
 

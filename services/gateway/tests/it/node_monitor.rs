@@ -163,12 +163,12 @@ async fn failed_node_gets_no_requests_until_it_recovers() {
 }
 
 #[tokio::test]
-async fn read_or_keyed_write_in_flight_moves_to_another_node() {
+async fn read_or_deduplicated_write_in_flight_moves_to_another_node() {
     for fault in FAULTS {
         let cluster = Cluster::start().await;
         let request = match fault {
             State::Partitioned => cluster.request(Method::GET, "/held"),
-            _ => cluster.request(Method::POST, "/held").header("idempotency-key", "k").body("v"),
+            _ => cluster.request(Method::PUT, "/v1/kv/held").body("v"),
         };
         assert_eq!(cluster.fail_during(request, fault, State::Healthy).await.status(), 200);
         assert_eq!(cluster.count("/held"), 2, "{fault:?}");
@@ -189,7 +189,8 @@ async fn write_without_key_in_flight_is_indeterminate_and_not_resent() {
 #[tokio::test]
 async fn abandoned_write_stays_indeterminate_if_its_retries_are_rejected() {
     let cluster = Cluster::start().await;
-    let request = cluster.request(Method::POST, "/held").header("idempotency-key", "k");
+    let request =
+        cluster.request(Method::POST, "/v1/queues/held/messages").header("idempotency-key", "k");
     let response = cluster.fail_during(request, State::Partitioned, State::Rejecting).await;
     assert_eq!(problem(response).await.code, "indeterminate");
 }

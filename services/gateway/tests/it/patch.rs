@@ -36,6 +36,31 @@ fn stored(etcd: &FakeEtcd) -> Value {
 }
 
 #[tokio::test]
+async fn put_without_body_only_creates() {
+    let etcd = FakeEtcd::start().await;
+    let gateway = gateway(&etcd).await;
+    let put = async |path: &str| {
+        let mut request = http().put(format!("{}{path}", gateway.url));
+        if path == ROUTE {
+            request = request.header("x-replace-fields", "policy");
+        }
+        let response = request.send().await.unwrap();
+        (response.status().as_u16(), response.json::<Value>().await.unwrap())
+    };
+    for (path, status_if_missing, settings) in [
+        (ROUTE, 400, route()),
+        ("/v1/methods/buy", 400, json!({"service": "shop", "path": "/buy"})),
+        ("/v1/sites/shop.example", 201, json!({"response_headers": {"x-shop": "1"}})),
+    ] {
+        assert_eq!(put(path).await.0, status_if_missing, "{path}");
+        let (status, view) = send(&gateway, Method::PUT, path, settings).await;
+        assert!(matches!(status, 200 | 201), "{path}: {view}");
+        assert_eq!(put(path).await, (200, view.clone()), "{path}");
+        assert_eq!(read(&gateway, path).await, view, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn route_patch_keeps_other_fields_and_put_replaces() {
     let etcd = FakeEtcd::start().await;
     let gateway = gateway(&etcd).await;

@@ -111,7 +111,7 @@ async fn post_is_retried_only_with_idempotency_key() {
     .await;
     let gateway = crate::support::gateway(&[&backend]).await;
     let response = http()
-        .post(format!("{}/broker/x", gateway.url))
+        .post(format!("{}/broker/v1/queues/jobs/messages", gateway.url))
         .header("idempotency-key", "k1")
         .body("keyed")
         .send()
@@ -145,9 +145,9 @@ async fn only_idempotent_requests_with_retryable_status_are_retried() {
     ] {
         let response = format!("HTTP/1.1 {status} x\r\ncontent-length: 1\r\n\r\nx").into_bytes();
         let backend = Backend::start(move |_| Reply::Bytes(response.clone())).await;
-        let gateway = gateway(&[&backend]).await;
+        let (_etcd, gateway) = shop(&backend, json!({})).await;
         let mut request =
-            http().request(method.parse().unwrap(), format!("{}/broker/x", gateway.url)).body("b");
+            http().request(method.parse().unwrap(), format!("{}/shop/x", gateway.url)).body("b");
         if !headers.is_empty() {
             request = request.header(headers, "1");
         }
@@ -183,7 +183,7 @@ async fn status_429_with_retry_after_is_retried_on_other_endpoint() {
 async fn body_larger_than_retry_buffer_is_not_retried() {
     let backend = Backend::start(|_| Reply::status("503 Service Unavailable", "")).await;
     let gateway = gateway(&[&backend]).await;
-    let url = format!("{}/broker/x", gateway.url);
+    let url = format!("{}/broker/v1/kv/x", gateway.url);
     let small = http().put(&url).body(vec![b'x'; 60 * 1024]).send().await.unwrap();
     assert_eq!((small.status().as_u16(), backend.received().len()), (503, 3));
     let large = http().put(&url).body(vec![b'x'; 100 * 1024]).send().await.unwrap();
@@ -322,7 +322,8 @@ async fn outcome_stays_unknown_when_only_first_attempt_was_sent() {
     let url = backend.url.clone();
     let gateway = gateway(&[&backend]).await;
     *address.lock().unwrap() = Some(backend);
-    let response = http().put(format!("{}/broker/x", gateway.url)).body("b").send().await.unwrap();
+    let response =
+        http().put(format!("{}/broker/v1/kv/x", gateway.url)).body("b").send().await.unwrap();
     assert_eq!(response.status(), 504, "{url}");
     assert_eq!(problem(response).await.code, "indeterminate");
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 use api::broker::{Deliveries, Delivery, Peeked, PeekedMessage, Sent};
 use api::headers::{CORRELATION_ID, DEDUP_ID};
@@ -9,7 +10,7 @@ use api::problem::Code;
 use bytes::Bytes;
 use chassis::problem::Problem;
 use client::credentials::TokenFile;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use resilience::retry::Repeat;
 use serde::Deserialize;
@@ -24,7 +25,7 @@ use crate::rpc::fetch;
 use crate::rpc::request::JSON;
 
 /// Time after which the broker redelivers a message, unless the worker extends it.
-const ACK_DEADLINE_SECONDS: u64 = 30;
+pub(super) const ACK_DEADLINE_SECONDS: u64 = 30;
 /// Time for which the delivery of a callback is retried.
 const CALLBACK_TTL_SECONDS: u64 = 86_400;
 const MAX_CALLBACK_ATTEMPTS: u32 = 100;
@@ -122,6 +123,9 @@ impl Broker {
         queue: &str,
         max: usize,
     ) -> Result<Option<Vec<Delivery>>, Problem> {
+        if !self.has_queues().await? {
+            return Ok(None);
+        }
         let path = format!("/v1/queues/{queue}/receive");
         let body = json!({ "max": max, "wait_seconds": 20 }).to_string();
         let received =
@@ -139,10 +143,11 @@ impl Broker {
         self.post_settlement(queue, action, json!({ "ack_ids": [ack_id] }).to_string()).await
     }
 
-    /// Releases a call for redelivery after `delay_ms`.
-    pub(super) async fn release(&self, ack_id: &str, delay_ms: u64) -> Result<(), Problem> {
-        let body = json!({ "ack_ids": [ack_id], "delay_ms": delay_ms }).to_string();
-        self.post_settlement(CALLS, "nack", body).await
+    /// Releases a call for redelivery after `delay`. That does not count toward a `max_deliveries`.
+    pub(super) async fn release(&self, ack_id: &str, delay: Duration) -> Result<(), Problem> {
+        let delay_ms = delay.as_millis() as u64;
+        let body = json!({ "ack_ids": [ack_id], "delay_ms": delay_ms, "failed": false });
+        self.post_settlement(CALLS, "nack", body.to_string()).await
     }
 
     async fn post_settlement(
@@ -164,18 +169,29 @@ impl Broker {
             return Ok(true);
         }
         // This queue is created last.
-        let path = format!("/v1/queues/{CALLS}/peek?correlation_id=none");
-        let peek = self.request::<Ignored>(Method::GET, &path, HeaderMap::new(), Bytes::new());
-        let exists = peek.untraced().await?.is_ok();
-        self.has_queues.fetch_or(exists, Relaxed);
-        Ok(exists)
+        let path = format!("/v1/queues/{CALLS}");
+        let get = self.request::<QueueSettings>(Method::GET, &path, HeaderMap::new(), Bytes::new());
+        let Ok(queue) = get.untraced().await? else { return Ok(false) };
+        // Gateways up to 0.4.0 set this TTL, at which the broker discards a call without a result.
+        if queue.config.message_ttl_seconds == Some(TTL_SECONDS as f64) {
+            let body = json!({ "message_ttl_seconds": null }).to_string().into();
+            let patch = self.request::<Ignored>(Method::PATCH, &path, HeaderMap::new(), body);
+            match patch.untraced().await {
+                Err(problem) if problem.code() == Code::Forbidden => {
+                    let detail = &problem.details().detail;
+                    tracing::warn!(queue = CALLS, detail, "cannot remove the TTL of the queue");
+                }
+                Err(problem) => return Err(problem),
+                Ok(_) => (),
+            }
+        }
+        self.has_queues.store(true, Relaxed);
+        Ok(true)
     }
 
+    /// Creates the queues that are missing. The others keep their settings.
     async fn create_queues(&self) -> Result<(), Problem> {
-        let calls = json!({
-            "ack_deadline_seconds": ACK_DEADLINE_SECONDS,
-            "message_ttl_seconds": TTL_SECONDS,
-        });
+        let calls = json!({ "ack_deadline_seconds": ACK_DEADLINE_SECONDS });
         let callbacks = json!({
             "ack_deadline_seconds": ACK_DEADLINE_SECONDS,
             "message_ttl_seconds": CALLBACK_TTL_SECONDS,
@@ -186,9 +202,13 @@ impl Broker {
         for (queue, spec) in [(RESULTS, results), (CALLBACKS, callbacks), (CALLS, calls)] {
             let path = format!("/v1/queues/{queue}");
             let body = spec.to_string().into();
-            let created =
-                self.request::<Ignored>(Method::PUT, &path, HeaderMap::new(), body).await?;
-            created.map_err(|QueueMissing| queue_deleted(queue))?;
+            let only_new = HeaderMap::from_iter([(IF_NONE_MATCH, HeaderValue::from_static("*"))]);
+            match self.request::<Ignored>(Method::PUT, &path, only_new, body).await {
+                Err(problem) if problem.code() == Code::PreconditionFailed => (),
+                Err(problem) => return Err(problem),
+                Ok(Err(QueueMissing)) => return Err(queue_deleted(queue)),
+                Ok(Ok(Ignored {})) => (),
+            }
         }
         Ok(())
     }
@@ -212,7 +232,12 @@ impl Broker {
             request.headers_mut().insert(AUTHORIZATION, token.current());
         }
         let own = OutboundRequest::own(SERVICE, request);
-        let outbound = OutboundRequest { repeat: Repeat::Safe, is_long_poll: true, ..own };
+        let outbound = OutboundRequest {
+            repeat: Repeat::Safe,
+            is_deduplicated: true,
+            is_long_poll: true,
+            ..own
+        };
         let (head, body) = fetch(self.gateway.clone(), outbound).await?;
         decode(head.status, &body)
     }
@@ -221,6 +246,18 @@ impl Broker {
 /// A response body whose content is not needed.
 #[derive(Deserialize)]
 struct Ignored {}
+
+/// The part of a queue's description that the gateway reads.
+#[derive(Deserialize)]
+struct QueueSettings {
+    #[serde(default)]
+    config: QueueConfig,
+}
+
+#[derive(Default, Deserialize)]
+struct QueueConfig {
+    message_ttl_seconds: Option<f64>,
+}
 
 fn decode<T: DeserializeOwned>(
     status: StatusCode,

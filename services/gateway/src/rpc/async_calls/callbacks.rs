@@ -48,14 +48,19 @@ pub(super) fn url(text: &str) -> Result<Url, &'static str> {
 
 impl AsyncCalls {
     /// Queues a result for delivery to `url`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `too-large` if the result and the URL together exceed the broker's limit.
     pub(super) async fn store_callback(
         &self,
         id: &str,
-        url: String,
-        secret: Option<String>,
+        url: &str,
+        secret: Option<&str>,
         result: Box<RawValue>,
     ) -> Result<(), Problem> {
-        let callback = PendingCallback { id: id.to_owned(), url, secret, result };
+        let secret = secret.map(str::to_owned);
+        let callback = PendingCallback { id: id.to_owned(), url: url.to_owned(), secret, result };
         let body = serde_json::to_vec(&callback).map_err(|error| Problem::internal(&error))?;
         let message = Message { id, attributes: Attributes::default(), body: body.into() };
         // A duplicate is either still queued or already delivered.

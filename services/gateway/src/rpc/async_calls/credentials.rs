@@ -4,7 +4,8 @@
 //! as it would the synchronous call. The gateway's service token only gives access to the queues.
 //!
 //! The header is sealed with the service token, which every release can open. A restart forgets the
-//! previous tokens, so a second copy is sealed with the sealing key, whose file keeps its predecessor.
+//! previous tokens, so a second copy is sealed with a key that outlasts it: that of
+//! `acme.sealing_key_file`, or else one of the [`KeyRing`].
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use client::credentials::TokenFile;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 
-use super::{OWNER, StoredCall, digest};
+use super::{KeyRing, OWNER, StoredCall, digest};
 use crate::acme::Secrets;
 use crate::seal::Cipher;
 
@@ -72,6 +73,7 @@ pub(crate) struct Vault {
     pub(crate) service_token: Option<Arc<TokenFile>>,
     /// The secrets of `acme.sealing_key_file`, if it is set.
     pub(crate) sealing_keys: Option<Arc<ArcSwap<Secrets>>>,
+    pub(crate) key_ring: Arc<KeyRing>,
     /// True if the gateway has a tokens file.
     pub(crate) authenticates: bool,
 }
@@ -102,10 +104,11 @@ impl Vault {
         let failed = || Problem::new(Code::Internal, "cannot encrypt the credentials of the call");
         stored.credentials = Some(sealed.ok_or_else(failed)?);
         stored.key_check = CIPHER.seal(secret.as_bytes(), KEY_CHECK, b"");
-        if let Some(keys) = &self.sealing_keys {
-            let copy = keys.load().seal(&binding, plaintext);
-            stored.credentials_copy = Some(copy.ok_or_else(failed)?);
-        }
+        let copy = match &self.sealing_keys {
+            Some(keys) => keys.load().seal(&binding, plaintext),
+            None => KeyRing::seal(&secret, &binding, plaintext),
+        };
+        stored.credentials_copy = Some(copy.ok_or_else(failed)?);
         if requester.caller.may_all(Role::Write).is_err() {
             // An older gateway would run the call with its service token. It finds no method instead.
             stored.method = Some(std::mem::take(&mut stored.call.method));
@@ -146,8 +149,10 @@ impl Vault {
     }
 
     fn open_copy(&self, stored: &StoredCall, binding: &str) -> Option<Vec<u8>> {
-        let keys = self.sealing_keys.as_ref()?;
-        keys.load().open(binding, stored.credentials_copy.as_ref()?)
+        let copy = stored.credentials_copy.as_ref()?;
+        let configured =
+            self.sealing_keys.as_ref().and_then(|keys| keys.load().open(binding, copy));
+        configured.or_else(|| self.key_ring.open(binding, copy))
     }
 }
 
@@ -186,8 +191,12 @@ mod tests {
             let mut stored: StoredCall = serde_json::from_str(json).unwrap();
             let secret = HeaderValue::from_static(secret);
             let token = TokenFile::new(secret.clone(), move || Ok(secret.clone()));
-            let vault =
-                Vault { service_token: Some(token), sealing_keys: None, authenticates: true };
+            let vault = Vault {
+                service_token: Some(token),
+                sealing_keys: None,
+                key_ring: Arc::default(),
+                authenticates: true,
+            };
             assert_eq!(vault.lacks_key(&stored), authorization.is_none());
             let opened = vault.open(&mut stored, Some("owner")).ok().flatten();
             assert_eq!(opened, authorization.map(HeaderValue::from_static));
@@ -210,6 +219,7 @@ mod tests {
         let vault = Vault {
             service_token: Some(Arc::clone(&token)),
             sealing_keys: None,
+            key_ring: Arc::default(),
             authenticates: true,
         };
         assert_eq!(calls.each_ref().map(|stored| vault.lacks_key(stored)), [false, true]);
@@ -236,6 +246,7 @@ mod tests {
             let vault = Vault {
                 service_token: Some(TokenFile::new(token.clone(), move || Ok(token.clone()))),
                 sealing_keys: Some(Arc::new(ArcSwap::from_pointee(Secrets::parse(keys).unwrap()))),
+                key_ring: Arc::default(),
                 authenticates: true,
             };
             let expected = opens.then_some(HeaderValue::from_static("user"));

@@ -12,11 +12,16 @@
 //! **Invariant:** the [`worker`] acks a call only after its result is on disk. If the gateway dies
 //! in between, another one runs the call again, with the same `Idempotency-Key`.
 //!
+//! **Invariant:** a call leaves its queue only with a result. The queue has no TTL, and the worker stores
+//! an error for a call that has expired ([`execution`]).
+//!
 //! **Invariant:** a duplicate counts as stored only if the call or its result has been read back.
 
 mod broker;
 mod callbacks;
 mod credentials;
+mod execution;
+mod key_ring;
 mod worker;
 
 use std::sync::Arc;
@@ -36,6 +41,7 @@ use crate::upstream::exposure::Audience;
 
 use self::broker::{Attributes, Broker, Message};
 pub(crate) use self::credentials::{Requester, Vault};
+pub(crate) use self::key_ring::KeyRing;
 pub(crate) use self::worker::Worker;
 
 /// The queue of pending calls.
@@ -49,7 +55,7 @@ const CALLBACKS: &str = "quartet.rpc.callbacks";
 const FINGERPRINT: &str = "told";
 /// The attribute of a call and of its result that identifies the caller.
 const OWNER: &str = "owner";
-/// Time to live of a pending call and of a result.
+/// Time for which a call is retried, and time to live of a result.
 const TTL_SECONDS: u64 = 3_600;
 /// How often one call or result can be stored within the broker's deduplication window.
 const MAX_GENERATIONS: u32 = 8;
@@ -81,7 +87,7 @@ struct StoredCall {
     /// The caller's sealed `Authorization` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     credentials: Option<String>,
-    /// The same header, sealed with the sealing key instead of the service token.
+    /// The same header, sealed with a sealing key instead of the service token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     credentials_copy: Option<String>,
     /// An empty value that is sealed with the service token. It distinguishes another token from
@@ -115,7 +121,7 @@ pub(crate) enum CallState {
     Completed(Box<serde_json::value::RawValue>),
     /// The call is queued or running.
     Pending,
-    /// The call does not exist, has expired, or belongs to another caller.
+    /// The call does not exist, its result has expired, or it belongs to another caller.
     NotFound,
 }
 
