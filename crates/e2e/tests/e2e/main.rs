@@ -38,6 +38,8 @@ mod drain;
 #[cfg(test)]
 mod failover;
 #[cfg(test)]
+mod gateway_histories;
+#[cfg(test)]
 mod gateway_spans;
 #[cfg(test)]
 mod listeners;
