@@ -4,6 +4,9 @@
 //! and then advances with the monotonic clock. A correction of the wall clock therefore moves no
 //! deadline; it changes the [`Skew`] between the two. The file `clock` in the data directory lets
 //! the next process continue the same service time.
+//!
+//! After a reboot, a wall clock that is far ahead looks the same as a long downtime.
+//! [`ClockFile::resume_holding`] counts neither, so that nothing expires early.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -18,50 +21,126 @@ use crate::in_place_file;
 
 const VERSION: u32 = 1;
 /// The file is overwritten in place, within one sector: that is atomic and works on a full disk.
-const FILE_BYTES: usize = 256;
+const FILE_BYTES: usize = 512;
 const SAVE_INTERVAL_MS: u64 = 1_000;
 /// Clocks that differ by no more than this agree.
 const TOLERANCE_MS: u64 = 1_000;
+/// The longest downtime that [`ClockFile::resume_holding`] counts on the evidence of the wall clock alone.
+const MAX_UNCONFIRMED_DOWNTIME_MS: u64 = 3_600_000;
+/// Number of holds that the file remembers.
+const MAX_HOLDS: usize = 8;
+
+/// A downtime that service time has not counted. It is stored as an array.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(u64, i64)", into = "(u64, i64)")]
+struct Hold {
+    /// The service time at which the node has continued.
+    resumed_ms: u64,
+    /// The skew of the timestamps before that.
+    earlier_skew_ms: i64,
+}
+
+impl From<(u64, i64)> for Hold {
+    fn from((resumed_ms, earlier_skew_ms): (u64, i64)) -> Self {
+        Self { resumed_ms, earlier_skew_ms }
+    }
+}
+
+impl From<Hold> for (u64, i64) {
+    fn from(hold: Hold) -> Self {
+        (hold.resumed_ms, hold.earlier_skew_ms)
+    }
+}
+
+/// The latest downtimes that service time has not counted, oldest first. They keep the timestamps before
+/// them at their wall-clock times.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holds([Option<Hold>; MAX_HOLDS]);
+
+impl Holds {
+    const NONE: Self = Self([None; MAX_HOLDS]);
+
+    fn push(&mut self, hold: Hold) {
+        self.0.rotate_left(1);
+        self.0[MAX_HOLDS - 1] = Some(hold);
+    }
+}
+
+/// The result of [`ClockFile::resume_holding`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ResumedTime {
+    /// The current service time.
+    pub service_ms: u64,
+    /// The apparent downtime that it omits.
+    pub held_ms: u64,
+    /// The omitted downtimes, including this one.
+    pub holds: Holds,
+}
 
 /// Service time minus wall-clock time, in whole seconds. Converts timestamps at the API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Skew(i64);
+pub struct Skew {
+    ms: i64,
+    holds: Holds,
+}
 
 impl Skew {
     /// A skew of `ms`, as returned by [`Skew::ms`].
     #[must_use]
     pub const fn from_ms(ms: i64) -> Self {
-        Self(ms)
+        Self { ms, holds: Holds::NONE }
+    }
+
+    /// The same skew, which converts the timestamps before `holds` as it did at their time.
+    #[must_use]
+    pub const fn with_holds(self, holds: Holds) -> Self {
+        Self { ms: self.ms, holds }
+    }
+
+    /// Iterates over the holds after which service time has not caught up with the wall clock.
+    fn effective_holds(&self) -> impl Iterator<Item = &Hold> {
+        self.holds.0.iter().flatten().filter(|hold| hold.earlier_skew_ms > self.ms)
     }
 
     /// The skew in milliseconds.
     #[must_use]
     pub const fn ms(self) -> i64 {
-        self.0
+        self.ms
     }
 
     /// The skew after a new measurement. It ignores jitter, so converted timestamps are stable.
     #[must_use]
     pub const fn updated(self, measured_ms: i64) -> Self {
-        if measured_ms.abs_diff(self.0) <= TOLERANCE_MS {
+        if measured_ms.abs_diff(self.ms) <= TOLERANCE_MS {
             self
         } else if measured_ms.unsigned_abs() <= TOLERANCE_MS {
-            Self(0)
+            Self { ms: 0, ..self }
         } else {
-            Self(measured_ms.saturating_add(500).div_euclid(1_000).saturating_mul(1_000))
+            let ms = measured_ms.saturating_add(500).div_euclid(1_000).saturating_mul(1_000);
+            Self { ms, ..self }
         }
     }
 
     /// Converts a stored timestamp for a client.
     #[must_use]
-    pub const fn to_wall(self, service_ms: u64) -> u64 {
-        service_ms.saturating_add_signed(self.0.saturating_neg())
+    pub fn to_wall(self, service_ms: u64) -> u64 {
+        let next_hold = self.effective_holds().find(|hold| service_ms < hold.resumed_ms);
+        let skew_ms = next_hold.map_or(self.ms, |hold| hold.earlier_skew_ms);
+        service_ms.saturating_add_signed(skew_ms.saturating_neg())
     }
 
-    /// Converts a client's timestamp.
+    /// Converts a client's timestamp. One within a hold becomes the end of that hold.
     #[must_use]
-    pub const fn to_service(self, wall_ms: u64) -> u64 {
-        wall_ms.saturating_add_signed(self.0)
+    pub fn to_service(self, wall_ms: u64) -> u64 {
+        let mut earliest_ms = 0;
+        for hold in self.effective_holds() {
+            let service_ms = wall_ms.saturating_add_signed(hold.earlier_skew_ms);
+            if service_ms < hold.resumed_ms {
+                return service_ms.max(earliest_ms);
+            }
+            earliest_ms = hold.resumed_ms;
+        }
+        wall_ms.saturating_add_signed(self.ms).max(earliest_ms)
     }
 }
 
@@ -72,14 +151,16 @@ struct Reading {
     service_ms: u64,
     wall_ms: u64,
     uptime: Option<Uptime>,
+    /// Releases up to 0.4.0 ignore them.
+    #[serde(default)]
+    holds: Holds,
 }
 
 impl Reading {
     /// The service time at a later moment.
     fn advance(&self, wall_ms: u64, uptime: Option<&Uptime>) -> u64 {
         let by_wall = wall_ms.checked_sub(self.wall_ms);
-        let by_uptime = uptime.zip(self.uptime.as_ref()).and_then(|(now, then)| now.since(then));
-        let elapsed = match (by_wall, by_uptime) {
+        let elapsed = match (by_wall, self.uptime_until(uptime)) {
             // The wall clock has the better resolution.
             (Some(wall), Some(uptime)) if wall.abs_diff(uptime) <= TOLERANCE_MS / 10 => wall,
             (_, Some(elapsed)) | (Some(elapsed), None) => elapsed,
@@ -87,6 +168,11 @@ impl Reading {
             (None, None) => SAVE_INTERVAL_MS,
         };
         self.service_ms.saturating_add(elapsed)
+    }
+
+    /// The time until a later reading of the uptime. `None` after a reboot.
+    fn uptime_until(&self, later: Option<&Uptime>) -> Option<u64> {
+        later?.since(self.uptime.as_ref()?)
     }
 
     fn skew_ms(&self) -> i64 {
@@ -99,23 +185,56 @@ impl Reading {
 pub struct ClockFile {
     path: PathBuf,
     clock: Clock,
+    holds: Holds,
 }
 
 impl ClockFile {
     /// The clock file of `data_dir`.
     #[must_use]
     pub fn new(data_dir: &Path, clock: Clock) -> Self {
-        Self { path: data_dir.join("clock"), clock }
+        Self { path: data_dir.join("clock"), clock, holds: Holds::NONE }
+    }
+
+    /// The same file, whose records include `holds`.
+    #[must_use]
+    pub fn with_holds(self, holds: Holds) -> Self {
+        Self { holds, ..self }
     }
 
     /// The current service time: the recorded one plus the downtime, which is measured by the
     /// machine's uptime or, after a reboot, by the wall clock. `None` without a readable record.
     #[must_use]
     pub fn resume(&self) -> Option<u64> {
+        Some(self.last_reading()?.advance(self.clock.unix_ms(), self.clock.uptime().as_ref()))
+    }
+
+    /// Like [`Self::resume`], but omits a long downtime that only the wall clock reports. Later records
+    /// include that hold.
+    pub fn resume_holding(&mut self) -> Option<ResumedTime> {
+        let reading = self.last_reading()?;
+        let uptime = self.clock.uptime();
+        let counted_ms = reading.advance(self.clock.unix_ms(), uptime.as_ref());
+        let is_confirmed = reading.uptime_until(uptime.as_ref()).is_some();
+        self.holds = reading.holds;
+        if is_confirmed || counted_ms - reading.service_ms <= MAX_UNCONFIRMED_DOWNTIME_MS {
+            return Some(ResumedTime { service_ms: counted_ms, held_ms: 0, holds: self.holds });
+        }
+        // The process may have run for this long after the reading, and used a time that is slightly ahead.
+        let service_ms = reading.service_ms.saturating_add(3 * SAVE_INTERVAL_MS);
+        let earlier_skew_ms = Skew::default().updated(reading.skew_ms()).ms();
+        self.holds.push(Hold { resumed_ms: service_ms, earlier_skew_ms });
+        let held_ms = counted_ms.saturating_sub(service_ms);
+        tracing::warn!(
+            seconds = held_ms / 1_000,
+            "the wall clock is far ahead of its last reading before the reboot; this time does not count \
+             toward deadlines and retention"
+        );
+        Some(ResumedTime { service_ms, held_ms, holds: self.holds })
+    }
+
+    fn last_reading(&self) -> Option<Reading> {
         match self.load() {
-            Ok(reading) => {
-                Some(reading.advance(self.clock.unix_ms(), self.clock.uptime().as_ref()))
-            }
+            Ok(reading) => Some(reading),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
                 let path = self.path.display();
@@ -168,7 +287,13 @@ impl ClockFile {
 
     fn read_clocks(&self, service_ms: u64) -> Reading {
         let wall_ms = self.clock.unix_ms();
-        Reading { version: VERSION, service_ms, wall_ms, uptime: self.clock.uptime() }
+        Reading {
+            version: VERSION,
+            service_ms,
+            wall_ms,
+            uptime: self.clock.uptime(),
+            holds: self.holds,
+        }
     }
 
     fn load(&self) -> io::Result<Reading> {
@@ -214,6 +339,44 @@ mod tests {
     #[test]
     fn reboot_with_clock_in_past_does_not_move_time_back() {
         assert_eq!(resume(FIXTURE, 0), Some(10 * HOUR + SAVE_INTERVAL_MS));
+    }
+
+    fn resume_holding(dir: &Path, wall_ms: u64) -> ResumedTime {
+        let mut file = ClockFile::new(dir, Clock::manual(wall_ms));
+        let resumed = file.resume_holding().unwrap();
+        file.create(resumed.service_ms).unwrap();
+        resumed
+    }
+
+    #[test]
+    fn large_jump_at_reboot_is_not_counted_and_moves_no_timestamp() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("clock"), FIXTURE).unwrap();
+        assert_eq!(resume_holding(dir.path(), 13 * HOUR).service_ms, 11 * HOUR);
+        let resumed_ms = 11 * HOUR + 3_000;
+        assert_eq!(resume_holding(dir.path(), 1_000 * HOUR).service_ms, resumed_ms);
+
+        let later = resume_holding(dir.path(), 1_001 * HOUR);
+        assert_eq!((later.service_ms, later.held_ms), (resumed_ms + HOUR, 0));
+        let skew_ms = later.service_ms.cast_signed() - (1_001 * HOUR).cast_signed();
+        let skew = Skew::from_ms(skew_ms).with_holds(later.holds);
+        for (service_ms, wall_ms) in [(9 * HOUR, 11 * HOUR), (resumed_ms + 5, 1_000 * HOUR + 5)] {
+            assert_eq!((skew.to_wall(service_ms), skew.to_service(wall_ms)), (wall_ms, service_ms));
+        }
+        assert_eq!(skew.to_service(500 * HOUR), resumed_ms);
+    }
+
+    #[test]
+    fn file_with_all_holds_fits_into_one_sector() {
+        let dir = tempfile::tempdir().unwrap();
+        let start_ms = 1_800_000_000_000;
+        ClockFile::new(dir.path(), Clock::manual(start_ms)).create(start_ms).unwrap();
+        for reboot in 1..=2 * MAX_HOLDS as u64 {
+            assert!(resume_holding(dir.path(), start_ms + reboot * 100_000 * HOUR).held_ms > 0);
+        }
+        // A manual clock has no uptime, which takes up to 80 bytes.
+        let content = std::fs::read_to_string(dir.path().join("clock")).unwrap();
+        assert!(content.trim_end().len() + 80 < FILE_BYTES, "{content}");
     }
 
     #[test]

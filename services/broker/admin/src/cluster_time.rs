@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use chassis::clock::Clock;
-use chassis::clock_file::ClockFile;
+use chassis::clock_file::{ClockFile, Holds};
 use messaging::ids::Millis;
 
 /// Cluster time that keeps running while the directory is written.
@@ -16,12 +16,19 @@ pub(crate) struct ClusterTime {
     clock: Clock,
     started: Instant,
     start_ms: Millis,
+    holds: Holds,
 }
 
 impl ClusterTime {
     /// Starts at `start_ms`, which is the cluster time now.
     pub(crate) fn start(clock: Clock, start_ms: Millis) -> Self {
-        Self { started: clock.now(), clock, start_ms }
+        Self { started: clock.now(), clock, start_ms, holds: Holds::default() }
+    }
+
+    /// Continues the time of a stopped broker. Returns `None` without a readable clock file.
+    pub(crate) fn resume(clock: Clock, data_dir: &Path) -> Option<Self> {
+        let resumed = ClockFile::new(data_dir, clock.clone()).resume_holding()?;
+        Some(Self { holds: resumed.holds, ..Self::start(clock, resumed.service_ms) })
     }
 
     pub(crate) fn now_ms(&self) -> Millis {
@@ -31,7 +38,7 @@ impl ClusterTime {
 
     /// Creates the clock file from which a broker on `data_dir` continues this time.
     pub(crate) fn save(&self, data_dir: &Path) -> io::Result<()> {
-        ClockFile::new(data_dir, self.clock.clone()).create(self.now_ms())
+        ClockFile::new(data_dir, self.clock.clone()).with_holds(self.holds).create(self.now_ms())
     }
 }
 

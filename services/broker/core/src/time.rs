@@ -2,7 +2,8 @@
 //!
 //! It is the wall clock of most brokers plus a [`Skew`]. When that wall clock is stepped, the skew
 //! absorbs the step, so no delay, TTL or ack deadline moves. Timestamps in the API are converted
-//! with the skew. A restart continues from the [clock file](chassis::clock_file).
+//! with the skew. A restart continues from the [clock file](chassis::clock_file). It omits a long downtime
+//! that only the wall clock reports, unless another broker or a log entry shows that the time has passed.
 //!
 //! Brokers compare both clocks with each other, and a broker that disagrees with the majority
 //! adopts its time. That matters because a group never goes back behind a stamp: after one from
@@ -17,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use chassis::clock::{Clock, Uptime};
-use chassis::clock_file::Skew;
+use chassis::clock_file::{Holds, ResumedTime, Skew};
 use mutex::Mutex;
 
 /// Clocks that differ by no more than this agree; it covers the latency of the comparison.
@@ -25,7 +26,7 @@ pub const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 /// The most by which the time of another broker can move this one's ahead. Two clocks that agree with
 /// the majority differ by no more, and a wrong one must not spread.
 pub(crate) const MAX_LEAD_MS: u64 = 2_000;
-/// Time after joining for which a broker without a clock file defers to the others.
+/// Time after joining for which a broker that is unsure of the time defers to the others.
 const NEW_BROKER_MS: i64 = 30_000;
 
 /// A broker's clocks. Each is given as its value at the start of this process, which does not
@@ -35,7 +36,7 @@ pub(crate) struct Clocks {
     pub(crate) wall: i64,
     /// `None` for a release that stamps commands with the wall clock.
     pub(crate) cluster: Option<i64>,
-    /// The broker has recently started without a clock file.
+    /// The broker has recently started without a clock file, or has omitted its downtime.
     pub(crate) is_new: bool,
 }
 
@@ -52,6 +53,11 @@ struct Inner {
     joined_ms: AtomicI64,
     /// Cluster time at `start`.
     start_ms: AtomicI64,
+    /// A lower bound on `start_ms`, from the stamps that lie within the omitted downtime.
+    min_start_ms: AtomicI64,
+    /// Cluster time at `start` with the omitted downtime, if there is one.
+    unheld_start_ms: Option<i64>,
+    holds: Holds,
     skew_ms: AtomicI64,
     /// The wall clock minus that of most brokers.
     ahead_ms: AtomicI64,
@@ -81,15 +87,19 @@ impl UptimeReading {
 }
 
 impl Time {
-    /// Continues at `resumed_ms`, or starts at the wall clock.
-    pub(crate) fn new(clock: Clock, resumed_ms: Option<u64>) -> Self {
+    /// Continues a `resumed` time, or starts at the wall clock.
+    pub(crate) fn new(clock: Clock, resumed: Option<ResumedTime>) -> Self {
         let wall_ms = clock.unix_ms().cast_signed();
-        let start_ms = resumed_ms.map_or(wall_ms, u64::cast_signed);
+        let start_ms = resumed.map_or(wall_ms, |resumed| resumed.service_ms.cast_signed());
+        let held_ms = resumed.map_or(0, |resumed| resumed.held_ms.cast_signed());
         Self(Arc::new(Inner {
             start: clock.now(),
-            is_resumed: resumed_ms.is_some(),
+            is_resumed: resumed.is_some() && held_ms == 0,
             joined_ms: AtomicI64::new(0),
             start_ms: start_ms.into(),
+            min_start_ms: AtomicI64::new(i64::MIN),
+            unheld_start_ms: (held_ms > 0).then(|| start_ms.saturating_add(held_ms)),
+            holds: resumed.map(|resumed| resumed.holds).unwrap_or_default(),
             skew_ms: Skew::default().updated(start_ms - wall_ms).ms().into(),
             ahead_ms: AtomicI64::new(0),
             is_causal: AtomicBool::new(false),
@@ -123,7 +133,15 @@ impl Time {
     }
 
     /// Advances a causal cluster time to `time_ms`, unless that is more than [`MAX_LEAD_MS`] ahead.
+    ///
+    /// A time within the omitted downtime advances any cluster time, because timers would stand still until
+    /// then.
     pub(crate) fn observe(&self, time_ms: u64) {
+        if let Some(unheld_start_ms) = self.0.unheld_start_ms
+            && time_ms > self.physical_ms() + MAX_LEAD_MS
+        {
+            self.0.min_start_ms.fetch_max(self.start_of(time_ms).min(unheld_start_ms), Relaxed);
+        }
         let is_new = self.is_causal() && time_ms > self.0.observed_ms.load(Relaxed);
         if is_new && time_ms <= self.physical_ms() + MAX_LEAD_MS {
             self.0.observed_ms.fetch_max(time_ms, Relaxed);
@@ -132,7 +150,11 @@ impl Time {
 
     /// Cluster time without the observed times.
     pub(crate) fn physical_ms(&self) -> u64 {
-        self.0.start_ms.load(Relaxed).saturating_add(self.elapsed_ms()).max(0).cast_unsigned()
+        self.start_ms().saturating_add(self.elapsed_ms()).max(0).cast_unsigned()
+    }
+
+    fn start_ms(&self) -> i64 {
+        self.0.start_ms.load(Relaxed).max(self.0.min_start_ms.load(Relaxed))
     }
 
     /// This machine's wall clock, right or wrong.
@@ -142,7 +164,7 @@ impl Time {
 
     /// Cluster time minus the wall clock of most brokers.
     pub(crate) fn skew(&self) -> Skew {
-        Skew::from_ms(self.0.skew_ms.load(Relaxed))
+        Skew::from_ms(self.0.skew_ms.load(Relaxed)).with_holds(self.0.holds)
     }
 
     /// See [`Clocks::is_new`].
@@ -166,12 +188,13 @@ impl Time {
         let walls: Vec<i64> = others.iter().map(|other| other.wall).collect();
         let wall = majority_wall_clock(own_wall, &walls);
         let previous_skew = self.skew();
-        let mut own = self.0.start_ms.load(Relaxed);
+        let mut own = self.start_ms();
         if previous_skew.updated(own - wall) != previous_skew {
             own += self.take_suspended_ms();
         }
         let own = Clocks { wall, cluster: Some(own), is_new: self.is_new() };
-        let skew = previous_skew.updated(cluster_time(own, others) - wall);
+        let start_ms = cluster_time(own, others).max(self.0.min_start_ms.load(Relaxed));
+        let skew = previous_skew.updated(start_ms - wall);
         self.0.start_ms.store(wall + skew.ms(), Relaxed);
         self.0.skew_ms.store(skew.ms(), Relaxed);
         if self.0.observed_ms.load(Relaxed) > self.physical_ms() + MAX_LEAD_MS {
@@ -336,5 +359,30 @@ mod tests {
         time.synchronize(&[Clocks { wall: start, cluster: Some(start), is_new: false }; 2]);
         assert_eq!(time.skew(), Skew::default());
         assert!(is_near(time.ahead_ms(), DAY) && is_near(time.start_of(time.now_ms()), start));
+    }
+
+    /// Returns the time of a broker that has stopped at day 1, and whose wall clock shows day 10.
+    fn after_jump() -> Time {
+        let day = DAY.cast_unsigned();
+        let resumed = ResumedTime { service_ms: day, held_ms: 9 * day, holds: Holds::default() };
+        Time::new(Clock::manual(10 * day), Some(resumed))
+    }
+
+    #[test]
+    fn omitted_downtime_counts_only_if_another_broker_has_kept_time() {
+        let time = after_jump();
+        let peer = |cluster, is_new| Clocks { wall: 10 * DAY, cluster: Some(cluster), is_new };
+        time.synchronize(&[peer(DAY, true); 2]);
+        assert_eq!(time.now_ms().cast_signed(), DAY);
+        time.synchronize(&[peer(DAY, true), peer(10 * DAY, false)]);
+        assert_eq!(time.now_ms().cast_signed(), 10 * DAY);
+    }
+
+    #[test]
+    fn time_is_not_held_behind_applied_stamp() {
+        let time = after_jump();
+        time.observe(4 * DAY.cast_unsigned());
+        time.synchronize(&[Clocks { wall: 10 * DAY, cluster: Some(DAY), is_new: true }; 2]);
+        assert_eq!(time.now_ms().cast_signed(), 4 * DAY);
     }
 }

@@ -45,6 +45,7 @@ mod purge;
 mod queue_options;
 mod queues;
 mod rate_limits;
+mod reboot;
 mod recover_corrupt;
 mod recreated;
 mod relocation;

@@ -84,8 +84,8 @@ impl Member {
             links: context.stop.child_token(),
             metrics: context.metrics.clone(),
         };
-        let clock_file = ClockFile::new(dir, context.clock.clone());
-        let time = Time::new(context.clock.clone(), clock_file.resume());
+        let mut clock_file = ClockFile::new(dir, context.clock.clone());
+        let time = Time::new(context.clock.clone(), clock_file.resume_holding());
         let raft_config = settings(context, activity, time.clone());
         let members = context.members.clone();
         let on_cluster_id = move |id: &str| members.set_cluster_id(id);
@@ -135,7 +135,13 @@ impl Member {
         );
         tasks.spawn_until("catch_up_with_catalog", node.stop.clone(), async move {
             let me = node.id();
+            let status = node.catalog.status().await;
+            let voters = status.map_or(0, |status| status.membership.voters.len());
             let query = move |machine: &CatalogMachine| {
+                // In a new cluster, a group would get one replica until a second broker is registered.
+                if machine.state.brokers().len() < voters.min(2) {
+                    return None;
+                }
                 // The entry that a restore has created lacks the client URL.
                 let entry = machine.state.brokers().get(&me);
                 let is_registered =
