@@ -7,7 +7,7 @@ use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::frame::{self, RecordSize};
-use crate::ids::Millis;
+use crate::ids::{MessageId, Millis};
 
 /// The entry version from which an idempotency key can carry the digest of its whole request, and the
 /// request ID of an append applies to one incarnation of its stream.
@@ -20,20 +20,82 @@ const DIGEST_PREFIX: char = '\x02';
 /// The number of hexadecimal digits of that digest.
 const DIGEST_LEN: usize = 16;
 
-/// Recent results by key. At `max` entries the oldest is evicted early, which bounds memory under a
-/// flood of keys. Cloning for a snapshot is O(1).
+/// The entry version from which a group keeps each key until it expires. While it is at its limit, the
+/// group rejects the writes that would add a key.
+pub const RETAINING_VERSION: u8 = 15;
+/// The estimated memory at which a window rejects new keys. With keys of 32 bytes and a duration of 5
+/// minutes, it allows about 4,600 keys per second.
+pub const MAX_WINDOW_BYTES: usize = 256 << 20;
+/// The memory that a result takes in addition to its key and its [heap](StoredValue::heap_bytes).
+const OVERHEAD_BYTES: usize = 160;
+/// The `max` of a window that evicts nothing.
+const RETAINING: usize = usize::MAX;
+
+/// Returns true for an entry of [`RETAINING_VERSION`] or later.
+pub(crate) fn retains_keys(payload: &[u8]) -> bool {
+    frame::needed(payload) >= u32::from(RETAINING_VERSION)
+}
+
+/// A value in a [`Window`].
+pub trait StoredValue: Clone {
+    /// Returns the memory that the value has allocated. It must be the same on all replicas.
+    fn heap_bytes(&self) -> usize {
+        0
+    }
+}
+
+impl StoredValue for () {}
+
+impl StoredValue for MessageId {}
+
+impl<R: StoredValue> StoredValue for IdempotentResult<R> {
+    fn heap_bytes(&self) -> usize {
+        self.result.heap_bytes()
+    }
+}
+
+/// Recent results by key. Cloning for a snapshot is O(1).
 ///
-/// **Invariant:** all replicas evict the same results, so `max` is replicated. A release that
-/// enlarges existing windows must do so with a command.
+/// A window evicts its oldest result at `max` entries, as the log entries before [`RETAINING_VERSION`]
+/// require. After [`Window::stop_evicting`] it keeps each result until it expires, and its owner rejects
+/// new keys while it [is full](Window::is_full).
+///
+/// **Invariant:** all replicas evict and reject the same keys, so `max` is replicated, and a change of
+/// the limits needs an entry version.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de> + Clone"))]
-pub struct Window<V: Clone> {
+#[serde(from = "StoredWindow<V>")]
+#[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
+pub struct Window<V: StoredValue> {
     max: usize,
     results: OrdMap<Arc<str>, StoredResult<V>>,
     /// The insertions, oldest first. An insertion stays here after its key is inserted again.
     order: Vector<Insertion>,
     /// The sequence number of the latest insertion.
     sequence: u64,
+    /// The estimated memory of `results`.
+    #[serde(skip)]
+    bytes: usize,
+}
+
+/// The fields of a [`Window`] that a snapshot stores.
+#[derive(Deserialize)]
+#[serde(bound(deserialize = "V: Deserialize<'de>"))]
+struct StoredWindow<V: StoredValue> {
+    max: usize,
+    results: OrdMap<Arc<str>, StoredResult<V>>,
+    order: Vector<Insertion>,
+    sequence: u64,
+}
+
+impl<V: StoredValue> From<StoredWindow<V>> for Window<V> {
+    fn from(StoredWindow { max, results, order, sequence }: StoredWindow<V>) -> Self {
+        let bytes = results.iter().map(|(key, stored)| result_bytes(key, &stored.value)).sum();
+        Self { max, results, order, sequence, bytes }
+    }
+}
+
+fn result_bytes(key: &str, value: &impl StoredValue) -> usize {
+    OVERHEAD_BYTES + key.len() + value.heap_bytes()
 }
 
 /// The latest result of a key. The order of the fields is part of the snapshot format.
@@ -52,12 +114,35 @@ struct Insertion {
     key: Arc<str>,
 }
 
-impl<V: Clone> Window<V> {
+impl<V: StoredValue> Window<V> {
     /// Creates a window that holds up to `max` results.
     #[must_use]
     pub fn new(max: usize) -> Self {
         assert!(max > 0, "a deduplication window needs a capacity of at least 1");
-        Self { max, results: OrdMap::new(), order: Vector::new(), sequence: 0 }
+        Self { max, results: OrdMap::new(), order: Vector::new(), sequence: 0, bytes: 0 }
+    }
+
+    /// Makes the window keep every result until it expires.
+    pub(crate) const fn stop_evicting(&mut self) {
+        self.max = RETAINING;
+    }
+
+    /// Returns true after [`Self::stop_evicting`].
+    pub(crate) const fn is_retaining(&self) -> bool {
+        self.max == RETAINING
+    }
+
+    /// Returns true if the window must not get another key.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.is_retaining() && self.bytes >= MAX_WINDOW_BYTES
+    }
+
+    /// Returns the result of `key`, unless it has expired at `now`.
+    pub(crate) fn current(&self, key: &str, now: Millis) -> Option<&V> {
+        let stored = self.results.get(key)?;
+        let position =
+            self.order.binary_search_by_key(&stored.sequence, |insertion| insertion.sequence);
+        (self.order[position.ok()?].expires_ms > now).then_some(&stored.value)
     }
 
     /// Returns the result stored under `key`.
@@ -72,7 +157,11 @@ impl<V: Clone> Window<V> {
         }
         self.sequence += 1;
         let key: Arc<str> = key.into();
-        self.results.insert(key.clone(), StoredResult { sequence: self.sequence, value });
+        self.bytes += result_bytes(&key, &value);
+        let stored = StoredResult { sequence: self.sequence, value };
+        if let Some(replaced) = self.results.insert(key.clone(), stored) {
+            self.bytes -= result_bytes(&key, &replaced.value);
+        }
         self.order.push_back(Insertion { expires_ms: until, sequence: self.sequence, key });
     }
 
@@ -100,7 +189,8 @@ impl<V: Clone> Window<V> {
         let Some(oldest) = self.order.pop_front() else { return };
         // If the key was inserted again, its result belongs to that later insertion.
         let stored = self.results.get(&oldest.key);
-        if stored.is_some_and(|stored| stored.sequence == oldest.sequence) {
+        if let Some(stored) = stored.filter(|stored| stored.sequence == oldest.sequence) {
+            self.bytes -= result_bytes(&oldest.key, &stored.value);
             self.results.remove(&oldest.key);
         }
     }
@@ -199,14 +289,10 @@ impl<R> IdempotentResult<R> {
     }
 }
 
-impl<R: Clone> Window<IdempotentResult<R>> {
+impl<R: StoredValue> Window<IdempotentResult<R>> {
     /// Returns true if `key` has the result of another request, which has not expired at `now`.
     pub(crate) fn is_reused(&self, key: &str, request_digest: u64, now: Millis) -> bool {
-        let Some(stored) = self.results.get(key) else { return false };
-        let position =
-            self.order.binary_search_by_key(&stored.sequence, |insertion| insertion.sequence);
-        let is_current = position.is_ok_and(|position| self.order[position].expires_ms > now);
-        is_current && stored.value.is_of_other_request(request_digest)
+        self.current(key, now).is_some_and(|stored| stored.is_of_other_request(request_digest))
     }
 
     pub(crate) fn digests(&self) -> Digests {
@@ -272,6 +358,8 @@ pub use crate::compat::Answered;
 mod tests {
     use super::*;
 
+    impl StoredValue for i32 {}
+
     #[test]
     fn key_expires_at_end_of_window() {
         let mut window = Window::new(10);
@@ -312,5 +400,20 @@ mod tests {
         }
         assert_eq!(window.len(), 3);
         assert_eq!(window.get("9"), Some(&9));
+    }
+
+    #[test]
+    fn size_follows_replacement_expiry_and_snapshot() {
+        let mut window = Window::new(1);
+        window.stop_evicting();
+        for (key, until) in [("a", 100), ("bb", 200), ("a", 300)] {
+            window.insert(key, 1, until);
+        }
+        assert_eq!(window.bytes, 2 * OVERHEAD_BYTES + 3);
+        let snapshot = postcard::to_stdvec(&window).unwrap();
+        let mut restored: Window<i32> = postcard::from_bytes(&snapshot).unwrap();
+        assert_eq!((restored.bytes, restored.is_retaining()), (window.bytes, true));
+        restored.expire(200);
+        assert_eq!(restored.bytes, OVERHEAD_BYTES + 1);
     }
 }

@@ -26,7 +26,7 @@ use crate::ids::{Millis, RequestId};
 
 /// The newest version of commands that this code writes and applies. No command has version 5,
 /// which brokers announced for a peer protocol feature.
-pub const VERSION: u8 = 14;
+pub const VERSION: u8 = 15;
 /// The oldest entry version that this release reads.
 pub const OLDEST: u8 = 3;
 /// Length of the version and the stamp.
@@ -239,6 +239,7 @@ fn request_header(header: &[u8], request: RequestId) -> Vec<u8> {
 
 /// An entry that has a request ID.
 pub(crate) struct RequestEntry<'a> {
+    pub(crate) version: u8,
     pub(crate) stamp: Millis,
     pub(crate) request: RequestId,
     /// The bytes after the request ID.
@@ -247,13 +248,14 @@ pub(crate) struct RequestEntry<'a> {
 
 /// Returns `None` for an entry without a request ID.
 pub(crate) fn request_entry(payload: &[u8]) -> Option<RequestEntry<'_>> {
-    if *payload.first()? < RequestId::VERSION {
+    let version = *payload.first()?;
+    if version < RequestId::VERSION {
         return None;
     }
     let stamp = stamp(payload).ok()?;
     let tagged = payload[HEADER_LEN..].strip_prefix(&[REQUEST_TAG])?;
     let (request, rest) = postcard::take_from_bytes(tagged).ok()?;
-    Some(RequestEntry { stamp, request, rest })
+    Some(RequestEntry { version, stamp, request, rest })
 }
 
 /// A decoded log entry, without its records.

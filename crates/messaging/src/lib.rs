@@ -64,6 +64,7 @@
 //! - [`cleaner`]: removes the superseded records from the spans of a compacted partition.
 //! - `sparse`: the relocation entry, and the accounting of dead bytes.
 //! - [`dedup`]: time-limited deduplication windows.
+//! - `source_window`: the messages that other groups have moved into a queue or partition.
 //! - [`request_results`]: the stored results of commands that must be applied at most once.
 //! - [`filter`]: subscription filters on message attributes.
 //! - [`subject`]: wildcard patterns over topic names.
@@ -168,6 +169,7 @@ pub mod request_results;
 pub mod salvage;
 pub mod skip;
 pub mod snapshot;
+mod source_window;
 mod sparse;
 #[doc(hidden)]
 pub mod suspension;

@@ -6,21 +6,26 @@
 //!
 //! Snapshots contain the results, and backups do not.
 //!
-//! **Invariant:** all replicas evict the same results, so the limits are part of entry version 10.
+//! A result lasts for its whole window, and new requests are rejected while the results
+//! [are at their limit](RequestResults::is_full). A stream group does that itself. The other groups get
+//! request IDs only for requests that the catalog has admitted.
+//!
+//! **Invariant:** all replicas keep the same results, so the limits are part of the entry versions.
 
 use bytes::Bytes;
 use imbl::{OrdMap, Vector};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::dedup::{MAX_WINDOW_BYTES, RETAINING_VERSION};
 use crate::frame::RequestEntry;
 use crate::ids::{Millis, RequestId};
 use crate::snapshot::{self, SnapshotError, WITH_REQUESTS};
 
 /// The time for which a result is stored.
 pub const WINDOW_MS: u64 = 300_000;
-/// Maximum size of the results of one group. Beyond it, the oldest are evicted.
-pub const MAX_BYTES: usize = 16 << 20;
+/// The size beyond which an entry before [`RETAINING_VERSION`] evicts the oldest results.
+const EVICTION_BYTES: usize = 16 << 20;
 /// The memory that a result takes in addition to its value.
 const OVERHEAD_BYTES: usize = 160;
 
@@ -58,9 +63,23 @@ impl RequestResults {
         self.by_request.insert(request, result);
         self.order.push_back(request);
         self.bytes += value.len() + OVERHEAD_BYTES;
-        while self.bytes > MAX_BYTES {
+    }
+
+    /// Like [`Self::insert`], under the rules of the entry's version.
+    pub(crate) fn record(&mut self, entry: &RequestEntry<'_>, value: &[u8], now: Millis) {
+        // Only later entries can exceed that size, and a late entry must not evict their results.
+        let evicts = entry.version < RETAINING_VERSION && self.bytes <= EVICTION_BYTES;
+        self.insert(entry.request, value, now);
+        while evicts && self.bytes > EVICTION_BYTES {
             self.remove_oldest();
         }
+    }
+
+    /// Returns true if a new request must be rejected at `now`.
+    #[must_use]
+    pub fn is_full(&self, now: Millis) -> bool {
+        self.bytes >= MAX_WINDOW_BYTES
+            && self.order.front().is_some_and(|oldest| self.get(*oldest, now).is_some())
     }
 
     pub(crate) fn expire(&mut self, now: Millis) {
@@ -90,9 +109,14 @@ impl RequestResults {
         self.reply(entry.request, now.max(entry.stamp))
     }
 
-    pub(crate) fn insert_reply(&mut self, request: RequestId, reply: &impl Serialize, now: Millis) {
+    pub(crate) fn insert_reply(
+        &mut self,
+        entry: &RequestEntry<'_>,
+        reply: &impl Serialize,
+        now: Millis,
+    ) {
         let value = postcard::to_stdvec(reply).expect("encoding a reply into a Vec cannot fail");
-        self.insert(request, &value, now);
+        self.record(entry, &value, now);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -138,12 +162,29 @@ mod tests {
         assert_eq!(results, RequestResults::default());
     }
 
+    fn record(results: &mut RequestResults, version: u8, step: u32, bytes: usize) {
+        let entry = RequestEntry { version, stamp: 0, request: request(step), rest: &[] };
+        results.record(&entry, &vec![0; bytes], 0);
+    }
+
     #[test]
-    fn oldest_values_are_evicted_at_size_limit() {
+    fn full_results_are_kept_until_they_expire() {
         let mut results = RequestResults::default();
-        let value = vec![0; MAX_BYTES / 4];
+        for step in 0..4 {
+            assert!(!results.is_full(0));
+            record(&mut results, RETAINING_VERSION, step, MAX_WINDOW_BYTES / 4);
+        }
+        record(&mut results, RETAINING_VERSION - 1, 4, 1);
+        assert!((0..5).all(|step| results.get(request(step), WINDOW_MS - 1).is_some()));
+        assert!(results.is_full(WINDOW_MS - 1));
+        assert!(!results.is_full(WINDOW_MS));
+    }
+
+    #[test]
+    fn entries_of_earlier_versions_evict_oldest_values() {
+        let mut results = RequestResults::default();
         for step in 0..6 {
-            results.insert(request(step), &value, 0);
+            record(&mut results, RETAINING_VERSION - 1, step, EVICTION_BYTES / 4);
         }
         let kept: Vec<u32> =
             (0..6).filter(|step| results.get(request(*step), 0).is_some()).collect();

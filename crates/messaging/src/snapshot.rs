@@ -35,6 +35,10 @@ pub(crate) const WITH_ROUTING: u8 = 12;
 pub(crate) const WITH_CAPTURES: u8 = 13;
 /// A queue with dead letters in its outbox. The section precedes the queue's options.
 pub(crate) const WITH_OUTBOX: u8 = 14;
+/// A queue or partition with a [source window](crate::source_window), which precedes its other state.
+pub(crate) const WITH_SOURCES: u8 = 15;
+/// A catalog with drains that reduce replicas, or with topics that have gained partitions.
+pub(crate) const WITH_GROWTH: u8 = 15;
 
 pub(crate) fn encode(version: u8, state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![version]).expect("encoding state into a Vec cannot fail")
@@ -81,7 +85,7 @@ pub enum SnapshotError {
     /// The snapshot version is not supported.
     #[error(
         "unsupported snapshot version {version}: this release reads versions {VERSION} to \
-         {WITH_OUTBOX}; run the release that wrote the data directory"
+         {WITH_SOURCES}; run the release that wrote the data directory"
     )]
     Version {
         /// The version of the snapshot.

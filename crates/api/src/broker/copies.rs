@@ -50,7 +50,8 @@ impl ClusterStatus {
     pub fn new(cluster_id: Option<String>, cluster: Cluster) -> Self {
         let Cluster { leader, revision, groups, moving, leaving, move_mib_per_second, brokers } =
             cluster;
-        let without_copies = |broker| BrokerStatus { broker, incoming: None, outgoing: None };
+        let without_copies =
+            |broker| BrokerStatus { broker, incoming: None, outgoing: None, drain_blocked: None };
         let brokers = brokers.into_iter().map(without_copies).collect();
         Self {
             cluster_id,
@@ -82,6 +83,10 @@ pub struct BrokerStatus {
     /// Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outgoing: Option<ReplicaCopies>,
+    /// The reason why the broker's drain cannot finish until the cluster changes, with its remedy.
+    /// Absent if the broker is not draining, or if all of its replicas can move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain_blocked: Option<String>,
 }
 
 /// The combined progress of several replica copies.

@@ -47,8 +47,8 @@ pub struct QueueSpec {
     /// messages in the queue. Default: no expiry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_ttl_seconds: Option<f64>,
-    /// Time for which a deduplication id is remembered, in seconds, up to 7 days. At most the
-    /// latest 1,000,000 ids are remembered. Default: 300.
+    /// Time for which a deduplication id is remembered, in seconds, up to 7 days. A queue
+    /// holds about 1,400,000 ids, and then rejects new ones until others expire. Default: 300.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dedup_window_seconds: Option<f64>,
     /// If true, all messages without a group form one group, so they are delivered in order.

@@ -379,9 +379,10 @@ impl BrokerRequests {
         self.0.delete(wire::MEMBER, &[broker])
     }
 
-    /// Starts moving all replicas off a broker.
-    pub fn drain(&self, broker: &str) -> Request<ClusterResponse> {
-        self.0.post(wire::MEMBER_DRAIN, &[broker])
+    /// Starts moving all replicas off a broker. Those that no other broker can take stay, unless
+    /// `reduce_replicas` is set.
+    pub fn drain(&self, broker: &str, reduce_replicas: bool) -> Request<wire::ClusterStatus> {
+        self.0.post(wire::MEMBER_DRAIN, &[broker]).flag("reduce_replicas", reduce_replicas)
     }
 
     /// Allows a drained broker to host replicas again.

@@ -143,7 +143,9 @@ async fn broker_administration_uses_cluster_routes() {
     check(&peer, broker.cluster(), "GET /v1/cluster").await;
     check(&peer, broker.groups(Some("b")), "GET /v1/cluster/groups?node=b").await;
     check(&peer, broker.add_member(&add), "POST /v1/cluster/members").await;
-    check(&peer, broker.drain("b"), "POST /v1/cluster/members/b/drain").await;
+    check(&peer, broker.drain("b", false), "POST /v1/cluster/members/b/drain").await;
+    check(&peer, broker.drain("b", true), "POST /v1/cluster/members/b/drain?reduce_replicas=true")
+        .await;
     check(&peer, broker.undrain("b"), "POST /v1/cluster/members/b/undrain").await;
     check(&peer, broker.remove_member("b"), "DELETE /v1/cluster/members/b").await;
     check(&peer, broker.transfer(&body(json!({ "from": "b" }))), "POST /v1/cluster/transfer").await;

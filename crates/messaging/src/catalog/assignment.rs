@@ -8,10 +8,20 @@ use crate::catalog::{BrokerEntry, Brokers, Kind, Load, Placement, Replica};
 
 /// Returns the replica count to use for a replication factor of `wanted` on `brokers` brokers.
 ///
-/// If there are too few brokers, the count is rounded down to an odd number. Two replicas are no
-/// more available than one, because every write needs both.
+/// If there are too few brokers, the count is rounded down to an odd number, because an even one
+/// tolerates no more failures. It is never rounded down to one: a second replica adds no availability,
+/// but it survives the loss of the first one's disk.
 #[must_use]
 pub fn target(wanted: u8, brokers: usize) -> usize {
+    odd_target(wanted, brokers).max(min_replicas(wanted, brokers))
+}
+
+/// Returns the fewest replicas with which a group may start on `brokers` brokers.
+pub(crate) fn min_replicas(wanted: u8, brokers: usize) -> usize {
+    usize::from(wanted).min(brokers).min(2)
+}
+
+fn odd_target(wanted: u8, brokers: usize) -> usize {
     let wanted = usize::from(wanted);
     if wanted <= brokers {
         wanted
@@ -28,17 +38,21 @@ pub fn target(wanted: u8, brokers: usize) -> usize {
 /// without them. Costs O(brokers), independent of the number of groups.
 #[must_use]
 pub fn place(brokers: &Brokers, load: &Load, wanted: u8, kind: Kind) -> Option<Placement> {
-    place_on(Vec::new(), brokers, load, wanted, kind)
+    place_on(Vec::new(), brokers, load, wanted, kind, &|_| true)
 }
 
 /// Like [`place`], for a group whose replicas include the `assigned` brokers. The first of them that
 /// is up becomes the preferred leader.
+///
+/// A group that would have one replica gets a second on a broker for which `takes_second` holds, and on
+/// a draining one if no other is up.
 pub(crate) fn place_on(
     assigned: Vec<NodeId>,
     brokers: &Brokers,
     load: &Load,
     wanted: u8,
     kind: Kind,
+    takes_second: &dyn Fn(NodeId) -> bool,
 ) -> Option<Placement> {
     let is_up = |node: &NodeId| brokers.get(node).is_some_and(|broker| broker.up);
     let assigned_leader = assigned.iter().copied().find(is_up);
@@ -46,15 +60,26 @@ pub(crate) fn place_on(
     let up = eligible.iter().filter(|(_, broker)| broker.up).count();
     // The largest group in which the brokers that are up form a majority.
     let max_with_quorum = (2 * up).saturating_sub(1);
-    let count = target(wanted, eligible.len().min(max_with_quorum));
+    let count = odd_target(wanted, eligible.len().min(max_with_quorum));
     let mut initial_members = assigned;
     for _ in initial_members.len()..count {
         if let Some(node) = choose(brokers, load, &initial_members, |_, broker| !broker.draining) {
             initial_members.push(node);
         }
     }
+    if initial_members.len() == 1 && wanted > 1 {
+        let second = |is_draining: bool| {
+            choose(brokers, load, &initial_members, |node, broker| {
+                broker.up && broker.draining == is_draining && takes_second(node)
+            })
+        };
+        if let Some(node) = second(false).or_else(|| second(true)) {
+            initial_members.push(node);
+        }
+    }
     let candidates = initial_members.iter().copied().filter(is_up);
-    let least_loaded = candidates.min_by_key(|node| (load.of(*node).preferred, *node));
+    let least_loaded =
+        candidates.min_by_key(|node| (brokers[node].draining, load.of(*node).preferred, *node));
     let preferred = assigned_leader.or(least_loaded)?;
     let replicas =
         initial_members.iter().map(|node| Replica { node: *node, since: 0, damaged: false });
@@ -128,8 +153,17 @@ mod tests {
     }
 
     #[test]
-    fn target_with_too_few_brokers_is_odd() {
-        let cases = [(3, 0, 0), (3, 1, 1), (3, 2, 1), (2, 2, 2), (3, 3, 3), (5, 4, 3), (4, 9, 4)];
+    fn target_with_too_few_brokers_is_odd_or_two() {
+        let cases = [
+            (3, 0, 0),
+            (3, 1, 1),
+            (3, 2, 2),
+            (1, 2, 1),
+            (2, 2, 2),
+            (3, 3, 3),
+            (5, 4, 3),
+            (4, 9, 4),
+        ];
         for (wanted, brokers, expected) in cases {
             assert_eq!(target(wanted, brokers), expected, "{wanted} of {brokers}");
         }

@@ -44,7 +44,8 @@ pub struct BrokerEntry {
     pub up: bool,
     /// The time at which `up` last changed.
     pub since_ms: Millis,
-    /// True if its replicas are being moved away. It gets no new ones.
+    /// True if its replicas are being moved away. It gets a new one only for a group that would otherwise
+    /// have a single replica.
     pub draining: bool,
 }
 

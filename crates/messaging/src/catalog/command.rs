@@ -90,7 +90,7 @@ pub enum CatalogCommand {
         /// True if it responds.
         up: bool,
     },
-    /// Starts or stops draining a broker.
+    /// Starts or stops a drain that [keeps](super::Drain::Keeping) the number of replicas.
     SetDraining {
         /// The broker.
         node: NodeId,
@@ -201,6 +201,11 @@ pub enum CatalogCommand {
         /// True if the topic is compacted by key.
         compacted: bool,
     },
+    /// Starts a drain that may [reduce](super::Drain::Reducing) the number of replicas.
+    DrainReducing {
+        /// The broker.
+        node: NodeId,
+    },
 }
 
 impl crate::frame::Command for CatalogCommand {
@@ -227,6 +232,7 @@ impl crate::frame::Command for CatalogCommand {
             | Self::SetPaused { .. }
             | Self::RotateSecret { .. } => 3,
             Self::PutTopicAs { .. } => 4,
+            Self::DrainReducing { .. } => 15,
         }
     }
 }

@@ -103,6 +103,7 @@ impl Catalog {
         nodes: &dyn Fn(GroupId) -> Vec<NodeId>,
     ) -> BTreeMap<GroupId, GroupId> {
         self.kafka.brokers.clear();
+        self.reducing_drains.clear();
         self.copy_limit = None;
         self.history.end();
         let state = &mut self.state;

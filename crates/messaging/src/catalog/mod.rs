@@ -20,8 +20,10 @@ mod captures;
 mod changes;
 mod command;
 mod copy_limit;
+mod drain;
 mod export;
 mod groups;
+mod growth;
 mod history;
 mod kafka;
 mod queue_options;
@@ -58,9 +60,11 @@ pub use brokers::{BrokerEntry, BrokerRegistration, Brokers};
 pub use brokers::{MAX_BROKER_TEXT, MAX_BROKERS, MAX_FORGOTTEN, VERSION};
 pub use changes::{ChangedItem, MAX_CHANGES};
 pub use command::{CatalogCommand, ReplicationFactor};
+pub use drain::{BlockedReplicas, Drain};
 pub use export::{RestoredCatalog, RestoredIds};
 pub use groups::{COMEBACK_MS, MAX_REPLICAS};
 pub use groups::{Kind, Load, Move, Placement, Replica, ReplicaStart, Share};
+pub use growth::TopicGrowth;
 pub use kafka::{KafkaBroker, KafkaCommand, KeyHash};
 pub use queue_options::QueueChange;
 pub use settings::{QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
@@ -155,12 +159,16 @@ pub struct Catalog {
     history: history::History,
     kafka: kafka::KafkaState,
     queue_options: queue_options::QueueOptionsTable,
+    /// The brokers whose drain is [`Drain::Reducing`].
+    reducing_drains: OrdSet<NodeId>,
     requests: RequestResults,
     /// The former name of each retired queue.
     retired_queues: OrdMap<GroupId, Name>,
     routing: RoutingTable,
     storage_limits: StorageLimits,
     suspension: Suspension,
+    /// The former partition counts of the topics that have gained partitions.
+    topic_growth: OrdMap<Name, TopicGrowth>,
     /// The settings of the topics that have more than the [implied](TopicSettings::implied) ones.
     topic_settings: OrdMap<Name, TopicSettings>,
 }
@@ -173,7 +181,9 @@ impl PartialEq for Catalog {
             && self.history == other.history
             && self.kafka == other.kafka
             && self.queue_options == other.queue_options
+            && self.reducing_drains == other.reducing_drains
             && self.requests == other.requests
+            && self.topic_growth == other.topic_growth
             && self.retired_queues == other.retired_queues
             && self.routing == other.routing
             && self.storage_limits == other.storage_limits

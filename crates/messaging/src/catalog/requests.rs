@@ -25,7 +25,7 @@ impl Catalog {
         if self.requests.get(entry.request, self.state.now).is_some() {
             return Changed::Unchanged;
         }
-        self.requests.insert(entry.request, entry.rest, self.state.now);
+        self.requests.record(entry, entry.rest, self.state.now);
         Changed::Created
     }
 }

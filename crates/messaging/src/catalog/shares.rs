@@ -68,7 +68,7 @@ impl SharePlanner {
             leader_first(old).into_iter().filter_map(|node| self.successors.get(&node).copied());
         let inherited = inherited.take(target(old.wanted, self.brokers.len())).collect();
         let placement =
-            place_on(inherited, &self.brokers, &self.load, old.wanted, old.kind.clone());
+            place_on(inherited, &self.brokers, &self.load, old.wanted, old.kind.clone(), &|_| true);
         let placement = placement.expect("every new broker is eligible");
         self.load.add(&placement);
         self.placements.insert(group, placement);
@@ -203,7 +203,7 @@ mod tests {
     fn cluster_of_other_size_gets_even_shares() {
         let backup = backup();
         let names = ["b1", "b2", "b3", "b4", "b5", "b6", "b7"];
-        for (count, share) in [(1, 70), (2, 35), (3, 70), (7, 30)] {
+        for (count, share) in [(1, 70), (2, 70), (3, 70), (5, 42), (7, 30)] {
             let restored = restore(&backup, &names[..count], 0);
             for node in restored.brokers().keys() {
                 assert_eq!(restored.load().of(*node).replicas, share, "{count} brokers");

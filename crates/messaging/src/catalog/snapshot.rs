@@ -5,7 +5,8 @@
 //! | Order | Tag | Content | Written if |
 //! | --- | --- | --- | --- |
 //! | First | [`suspension::TAG`] | Suspension | an activity is suspended |
-//! | Second | [`PLUGIN_VERSION`] | Nothing | an exchange is an `x-jms-topic` or `x-delayed-message` |
+//! | Second | [`WITH_GROWTH`] | Reducing drains, topic growth | a drain reduces replicas, or a topic has gained partitions |
+//! | Third | [`PLUGIN_VERSION`] | Nothing | an exchange is an `x-jms-topic` or `x-delayed-message` |
 //! | 0 | [`WITH_CAPTURES`] | Captures | a topic or queue has a capture |
 //! | 1 | [`WITH_ROUTING`] | Routing table | the table is not empty, or section 1a follows |
 //! | 1a | [`queue_options::TAG`] | Queue options | a queue has options or an extended name, or a broker was evicted |
@@ -25,7 +26,7 @@
 
 use std::sync::Arc;
 
-use consensus::GroupId;
+use consensus::{GroupId, NodeId};
 use imbl::{OrdMap, OrdSet};
 
 use super::changes::Changes;
@@ -33,7 +34,8 @@ use super::history::{self, History};
 use super::kafka::KafkaState;
 use super::queue_options::{self, QueueOptionsTable};
 use super::{
-    Catalog, Load, State, StorageLimits, TopicSettings, copy_limit, retired_queues, storage_limits,
+    Catalog, Load, State, StorageLimits, TopicGrowth, TopicSettings, copy_limit, retired_queues,
+    storage_limits,
 };
 use crate::capture::CaptureTable;
 use crate::deleted_names::DeletedNames;
@@ -41,8 +43,8 @@ use crate::ids::Name;
 use crate::request_results::RequestResults;
 use crate::routing::{PLUGIN_VERSION, RoutingTable};
 use crate::snapshot::{
-    self, SnapshotError, VERSION, WITH_CAPTURES, WITH_COMPACTION, WITH_KAFKA, WITH_REQUESTS,
-    WITH_ROUTING, append_section, take_section,
+    self, SnapshotError, VERSION, WITH_CAPTURES, WITH_COMPACTION, WITH_GROWTH, WITH_KAFKA,
+    WITH_REQUESTS, WITH_ROUTING, append_section, take_section,
 };
 use crate::suspension::{self, Suspension};
 
@@ -54,6 +56,8 @@ impl Catalog {
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let captured = CatalogSnapshot {
             suspension: self.suspension,
+            reducing_drains: self.reducing_drains.clone(),
+            topic_growth: self.topic_growth.clone(),
             captures: self.captures.clone(),
             routing: self.routing.clone(),
             queue_options: self.queue_options.clone(),
@@ -73,6 +77,8 @@ impl Catalog {
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
         let CatalogSnapshot {
             suspension,
+            reducing_drains,
+            topic_growth,
             captures,
             routing,
             queue_options,
@@ -102,6 +108,8 @@ impl Catalog {
             moving,
             changes: Changes::default(),
             suspension,
+            reducing_drains,
+            topic_growth,
             captures,
             copy_limit,
             deleted_topics,
@@ -121,6 +129,8 @@ impl Catalog {
 /// The content of a snapshot, in the stored order.
 struct CatalogSnapshot {
     suspension: Suspension,
+    reducing_drains: OrdSet<NodeId>,
+    topic_growth: OrdMap<Name, TopicGrowth>,
     captures: CaptureTable,
     routing: RoutingTable,
     queue_options: QueueOptionsTable,
@@ -139,6 +149,9 @@ impl CatalogSnapshot {
         let mut bytes = Vec::new();
         if self.suspension != Suspension::default() {
             append_section(&mut bytes, suspension::TAG.tag, &self.suspension);
+        }
+        if !self.reducing_drains.is_empty() || !self.topic_growth.is_empty() {
+            append_section(&mut bytes, WITH_GROWTH, &(&self.reducing_drains, &self.topic_growth));
         }
         if self.routing.has_plugin_type() {
             append_section(&mut bytes, PLUGIN_VERSION, &());
@@ -184,6 +197,8 @@ impl CatalogSnapshot {
 
     fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
         let suspension = take_section(&mut bytes, suspension::TAG.tag)?.unwrap_or_default();
+        let (reducing_drains, topic_growth) =
+            take_section(&mut bytes, WITH_GROWTH)?.unwrap_or_default();
         take_section::<()>(&mut bytes, PLUGIN_VERSION)?;
         let captures = take_section(&mut bytes, WITH_CAPTURES)?.unwrap_or_default();
         let routing = take_section(&mut bytes, WITH_ROUTING)?.unwrap_or_default();
@@ -198,6 +213,8 @@ impl CatalogSnapshot {
         let body = Body::decode(bytes)?;
         Ok(Self {
             suspension,
+            reducing_drains,
+            topic_growth,
             captures,
             routing,
             queue_options,

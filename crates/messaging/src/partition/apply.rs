@@ -19,7 +19,7 @@ use super::{
     PartitionCommand, RecordSequence, RetentionRules, State, Times,
 };
 use crate::config::{Retention, SubscriptionConfig};
-use crate::dedup::IdempotencyKey;
+use crate::dedup::{self, IdempotencyKey, StoredValue};
 use crate::extension::ExtensionCommand;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::{Millis, Name, Offset, SubscriptionId};
@@ -37,6 +37,8 @@ pub struct Published {
     /// The number of messages.
     pub count: u64,
 }
+
+impl StoredValue for Published {}
 
 /// The reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +70,8 @@ pub enum PartitionReply {
     /// so this one is not a retry of it.
     #[doc(alias = "IdempotencyMismatch")]
     OtherMessages,
+    /// Nothing was appended: the partition has no room for the publish's key until others expire.
+    KeyLimit,
 }
 
 /// The messages of one publish.
@@ -99,6 +103,9 @@ impl Partition {
     /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> PartitionReply {
         self.sole_changed_subscription = None;
+        if dedup::retains_keys(payload) {
+            self.state.results.stop_evicting();
+        }
         let next_before = self.state.spans.next();
         let reply = self.apply_once(index, payload);
         // The log retains the entries between two publishes, although they hold no message.
@@ -121,7 +128,7 @@ impl Partition {
         }
         let reply = self.apply_command(index, payload);
         if matches!(reply, PartitionReply::Published(_) | PartitionReply::Sought(_)) {
-            self.requests.insert_reply(entry.request, &reply, self.state.now);
+            self.requests.insert_reply(&entry, &reply, self.state.now);
         }
         reply
     }
@@ -239,6 +246,12 @@ impl Partition {
         self.state.results.is_reused(key, request_digest, now)
     }
 
+    /// Returns true if a publish has stored this idempotency key, and it has not expired at `now`.
+    #[must_use]
+    pub fn has_key(&self, key: &str, now: Millis) -> bool {
+        self.state.results.current(key, now).is_some()
+    }
+
     /// Appends a batch, unless an earlier publish has used its idempotency key.
     pub(super) fn publish(
         &mut self,
@@ -246,27 +259,30 @@ impl Partition {
         key: Option<IdempotencyKey>,
         batch: Batch<'_>,
     ) -> PartitionReply {
-        let state = &mut self.state;
-        state.results.expire(state.now);
+        self.state.results.expire(self.state.now);
+        self.sources.expire(self.state.now);
         if let Some(key) = &key
             && let Some(identity) = DedupBatch::decode(&key.key)
         {
             return self.publish_with_ids(index, key, &identity, batch);
         }
-        if let Some(reply) = key.as_ref().and_then(|key| key.reply_to_retry(&state.results)) {
+        if let Some(reply) = key.as_ref().and_then(|key| self.reply_to_retry(key)) {
             // The entry has records that were not appended, so no span may cover it.
             if !mutants::is(Mutant::RepeatInSpan) {
-                state.spans.close();
+                self.state.spans.close();
             }
             return reply;
+        }
+        if key.as_ref().is_some_and(|key| !self.has_room_for(key)) {
+            self.state.spans.close();
+            return PartitionReply::KeyLimit;
         }
         let published = match self.append(index, batch) {
             Ok(published) => published,
             Err(rejection) => return rejection,
         };
-        let state = &mut self.state;
         if let Some(key) = key {
-            key.record(&mut state.results, published, state.now);
+            self.record_key(&key, published);
         }
         self.trim();
         PartitionReply::Published(published)

@@ -116,12 +116,17 @@ impl Partition {
         let producer = Producer { id: identity.sender.to_owned(), epoch: identity.number, seq: 0 };
         let is_first_copy = self.state.producers.check(&producer, now) == SequenceCheck::Append;
         let is_known = |id: &&str| self.offset_of_dedup_id(id).is_some();
-        if is_first_copy && identity.ids.iter().flatten().any(is_known) {
+        let has_duplicate = identity.ids.iter().flatten().any(is_known);
+        if is_first_copy && (has_duplicate || self.state.results.is_full()) {
             let nothing = Published { first: self.next(), count: 0 };
             self.state.producers.record(&producer, nothing, now);
             // The entry has records that were not appended, so no span may cover it.
             self.state.spans.close();
-            return PartitionReply::Published(nothing);
+            return if has_duplicate {
+                PartitionReply::Published(nothing)
+            } else {
+                PartitionReply::KeyLimit
+            };
         }
         let reply = self.publish_request(index, &producer, batch);
         if let PartitionReply::Published(Published { first, count }) = reply {

@@ -40,7 +40,9 @@ impl Partition {
         };
         let entries = with_redriven_entries(published, &state.subscriptions);
         let snapshot = self.snapshot_with(state);
+        let sources = self.sources.clone();
         Export::new(entries, move |writer| {
+            writer.write_all(&sources.section())?;
             if snapshot.state.spans.has_relocated {
                 writer.serialize(&(WITH_REQUESTS, RequestResults::default()))?;
             }

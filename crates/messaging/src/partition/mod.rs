@@ -41,6 +41,7 @@ use crate::frame::RecordSize;
 use crate::ids::{Epoch, Millis, Name, Offset, SubscriptionId};
 use crate::mutants::{self, Mutant};
 use crate::request_results::RequestResults;
+use crate::source_window::SourceWindow;
 use crate::sparse::trailer;
 use crate::subscription::{Delivered, Position, Settle, Subscription};
 use crate::suspension::{mark_snapshot, split_mark};
@@ -81,9 +82,8 @@ pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
 ///
 /// A later publish with such a key gets [`PartitionReply::Repeated`], whatever its content.
 pub const DEDUP_ID_PREFIX: char = '\x01';
-/// Maximum number of stored results per partition; beyond it, the oldest are evicted. Each takes
-/// about 130 bytes plus its key. See [`Window`] before you change it.
-pub const MAX_IDEMPOTENCY_KEYS: usize = 100_000;
+/// The number of results at which a partition's [`Window`] evicts, for as long as it does so.
+const MAX_IDEMPOTENCY_KEYS: usize = 100_000;
 
 /// A command in a partition's log. The order of the variants is part of the log format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,6 +203,8 @@ pub struct Partition {
     /// Replicated. A mark before the snapshot stores it.
     is_retention_suspended: bool,
     requests: RequestResults,
+    /// Replicated. The moved messages that the partition has stored since its window stopped evicting.
+    sources: SourceWindow,
     /// The leader epoch, while this node leads.
     epoch: Option<Epoch>,
     /// The subscription whose acks or deliveries the last entry recorded.
@@ -238,6 +240,7 @@ impl Partition {
             stable_history: StableHistory::default(),
             is_retention_suspended: false,
             requests: RequestResults::default(),
+            sources: SourceWindow::default(),
             epoch: None,
             sole_changed_subscription: None,
         }
@@ -419,18 +422,22 @@ impl Partition {
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let snapshot = self.snapshot_with(self.state.clone());
         let requests = self.requests.clone();
+        let sources = self.sources.clone();
         let is_suspended = self.is_retention_suspended;
         move || {
             let encoded = postcard::to_stdvec(&snapshot);
             let mut bytes = encoded.expect("encoding state into a Vec cannot fail");
             bytes.extend(snapshot.trailer());
-            mark_snapshot(requests.prepend_to(bytes), is_suspended)
+            let mut bytes = requests.prepend_to(bytes);
+            bytes.splice(..0, sources.section());
+            mark_snapshot(bytes, is_suspended)
         }
     }
 
     /// Replaces the state with a snapshot and discards the unreplicated state.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
-        let (is_suspended, snapshot) = split_mark(snapshot);
+        let (is_suspended, mut snapshot) = split_mark(snapshot);
+        let sources = SourceWindow::take_section(&mut snapshot)?;
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let (snapshot, dead_bytes) = trailer::split(snapshot)?;
         let PartitionSnapshot { state, keyed, has_skipped, extension, log } =
@@ -439,6 +446,7 @@ impl Partition {
         self.extension = extension;
         self.log = log;
         self.requests = requests;
+        self.sources = sources;
         self.is_retention_suspended = is_suspended;
         self.state.spans.find_gaps();
         self.update_stable_end();

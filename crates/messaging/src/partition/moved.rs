@@ -3,13 +3,15 @@
 //! The retry of a move can group its messages differently, so each message has an idempotency key of
 //! its own. One publish carries the keys of all its messages, each preceded by a NUL character, which no
 //! key of a client contains. Backups and salvage read it like any other publish.
+//!
+//! A partition stores these keys in its [source window](crate::source_window), or among the keys of its
+//! clients while it still evicts those.
 
 use bytes::Bytes;
 
-use super::{DEDUP_ID_PREFIX, IDEMPOTENCY_WINDOW_MS, PartitionReply, Published};
-use crate::dedup::{IdempotencyKey, IdempotentResult, Window};
+use super::{DEDUP_ID_PREFIX, IDEMPOTENCY_WINDOW_MS, Partition, PartitionReply, Published};
+use crate::dedup::IdempotencyKey;
 use crate::frame;
-use crate::ids::Millis;
 use crate::queue::Source;
 
 /// The entry version that introduced these keys.
@@ -46,39 +48,61 @@ impl IdempotencyKey {
         let keys = starts.zip(ends).map(|(start, end)| &self.key[start..end]);
         self.key.starts_with(SEPARATOR).then_some(keys)
     }
+}
 
-    /// Returns `None` unless an earlier publish has used this key, or a part of it.
-    pub(super) fn reply_to_retry(
-        &self,
-        results: &Window<IdempotentResult<Published>>,
-    ) -> Option<PartitionReply> {
-        if self.key.starts_with(DEDUP_ID_PREFIX) {
-            let earlier = results.get(&self.key)?;
+/// Decodes the key of one moved message.
+fn source_of(key: &str) -> Option<Source> {
+    let mut fields = key.strip_prefix(SEPARATOR)?.split('.');
+    let mut next = || u64::from_str_radix(fields.next()?, 16).ok();
+    Some(Source { group: next()?, subscription: next()?, message: next()? })
+}
+
+impl Partition {
+    /// Returns `None` unless an earlier publish has used `key`, or a part of it.
+    pub(super) fn reply_to_retry(&self, key: &IdempotencyKey) -> Option<PartitionReply> {
+        let results = &self.state.results;
+        if key.key.starts_with(DEDUP_ID_PREFIX) {
+            let earlier = results.get(&key.key)?;
             return Some(PartitionReply::Repeated { result: Some(*earlier.result()), highest: 0 });
         }
-        let published = match self.moved_keys() {
+        let published = match key.moved_keys() {
             // The result is missing if the client has reused the key for different messages.
-            None => self.retried(results.get(&self.key)?),
+            None => key.retried(results.get(&key.key)?).copied(),
             Some(keys) => {
-                let earlier: Vec<_> = keys.map(|key| results.get(key)).collect();
+                let earlier: Vec<_> = keys.map(|key| self.result_of_move(key)).collect();
                 let first = earlier.iter().find_map(|result| *result)?;
-                earlier.iter().all(Option::is_some).then(|| first.result())
+                earlier.iter().all(Option::is_some).then_some(first)
             }
         };
-        Some(published.copied().map_or(PartitionReply::OtherMessages, PartitionReply::Published))
+        Some(published.map_or(PartitionReply::OtherMessages, PartitionReply::Published))
     }
 
-    /// Stores the result of a publish under this key, or under each of its parts.
-    pub(super) fn record(
-        &self,
-        results: &mut Window<IdempotentResult<Published>>,
-        published: Published,
-        now: Millis,
-    ) {
-        let result = self.with_result(published);
-        let until = now.saturating_add(IDEMPOTENCY_WINDOW_MS);
-        match self.moved_keys() {
-            None => results.insert(&self.key, result, until),
+    /// Returns the result of the publish that has stored a moved message. The source window has no
+    /// offsets, so its results are empty.
+    fn result_of_move(&self, key: &str) -> Option<Published> {
+        if let Some(earlier) = self.state.results.get(key) {
+            return Some(*earlier.result());
+        }
+        self.sources.contains(source_of(key)?).then(|| Published { first: self.next(), count: 0 })
+    }
+
+    pub(super) fn has_room_for(&self, key: &IdempotencyKey) -> bool {
+        match key.moved_keys() {
+            Some(_) => !self.sources.is_full(),
+            None => !self.state.results.is_full(),
+        }
+    }
+
+    /// Stores the result of a publish under `key`, or under each of its parts.
+    pub(super) fn record_key(&mut self, key: &IdempotencyKey, published: Published) {
+        let results = &mut self.state.results;
+        let result = key.with_result(published);
+        let until = self.state.now.saturating_add(IDEMPOTENCY_WINDOW_MS);
+        match key.moved_keys() {
+            None => results.insert(&key.key, result, until),
+            Some(keys) if results.is_retaining() => {
+                keys.filter_map(source_of).for_each(|source| self.sources.insert(source, until));
+            }
             Some(keys) => keys.for_each(|key| results.insert(key, result, until)),
         }
     }

@@ -13,6 +13,7 @@ use super::{
 use crate::dedup::Window;
 use crate::frame::{self, RecordSize};
 use crate::ids::Offset;
+use crate::source_window::SourceWindow;
 use crate::sparse::{Details, MovedMessage, Relocate, Relocated};
 
 impl PartitionCommand {
@@ -179,6 +180,7 @@ impl Partition {
             self.has_skipped = true;
             // A client must be able to publish a lost message again.
             self.state.results = Window::new(MAX_IDEMPOTENCY_KEYS);
+            self.sources = SourceWindow::default();
         }
         lost
     }

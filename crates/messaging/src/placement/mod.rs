@@ -21,6 +21,9 @@
 //!
 //! **Invariant:** a group has a live majority before and after every planned move.
 //!
+//! **Invariant:** a drain lowers the number of replicas only if it is
+//! [`Drain::Reducing`](crate::catalog::Drain::Reducing).
+//!
 //! **Invariant:** executing plans converges; see `replica_balance`.
 
 #[doc(hidden)]

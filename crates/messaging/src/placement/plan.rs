@@ -8,7 +8,7 @@ use super::in_flight::InFlight;
 use super::{leader_balance, replica_balance};
 use crate::catalog::assignment::{choose, target, zone_peers};
 use crate::catalog::{
-    BrokerEntry, Brokers, COMEBACK_MS, Catalog, CatalogCommand, Load, Move, Placement,
+    BrokerEntry, Brokers, COMEBACK_MS, Catalog, CatalogCommand, Load, Move, Placement, Replica,
 };
 use crate::ids::Millis;
 
@@ -345,15 +345,16 @@ impl<'a> Plan<'a> {
                 .replicas
                 .iter()
                 .filter(|replica| replica.damaged || !self.is_in_service(replica.node));
+            let may_drop = |replica: &Replica| self.catalog.may_drop(placement, replica);
             // Unavailable replicas go first.
-            let worst =
-                unhealthy.min_by_key(|replica| (self.is_up(placement, replica.node), replica.node));
+            let worst = unhealthy.min_by_key(|replica| {
+                (self.is_up(placement, replica.node), !may_drop(replica), replica.node)
+            });
             let Some(worst) = worst else { continue };
             let add = self.spare(group, placement, Some(worst.node));
-            let draining = self.brokers().get(&worst.node).is_some_and(|broker| broker.draining);
-            // Without a spare broker, a corrupt replica is removed and later rebuilt in place. A
-            // replica on a lost broker is kept, because the broker may still return.
-            if add.is_some() || ((draining || worst.damaged) && placement.replicas.len() > 1) {
+            // Without a spare broker, a replica on a lost broker is kept too, because the broker may
+            // still return.
+            if add.is_some() || may_drop(worst) {
                 self.start_move(group, placement, add, Some(worst.node));
             }
         }

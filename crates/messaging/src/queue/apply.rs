@@ -11,7 +11,6 @@ use super::capacity::EvictionIndex;
 use super::correlation_index::CorrelationIndex;
 use super::cyclic_send::{BlockedDeadLetters, CyclicSend};
 use super::dead_letters::CondemnedMessages;
-use super::deferral;
 use super::length_limit::LengthCounter;
 use super::outbox::Outbox;
 use super::retention::{earlier, expiry};
@@ -20,10 +19,11 @@ use super::{BatchSequence, QueueOptions, QueuedMessage, SettleReason};
 use super::{
     IDEMPOTENCY_WINDOW_MS, MoveTask, Outgoing, Queue, QueueCommand, SOURCE_WINDOW_MS, Source,
 };
+use super::{deferral, final_send};
 use crate::bits::Bits;
 use crate::config::QueueConfig;
 use crate::consumers::DeliveryHistory;
-use crate::dedup::IdempotencyKey;
+use crate::dedup::{IdempotencyKey, StoredValue, retains_keys};
 use crate::dispatch::{Progress, Spec, is_superseded};
 use crate::extension::ExtensionCommand;
 use crate::frame::{self, Decoded};
@@ -101,11 +101,17 @@ pub enum QueueReply {
     /// this one is not a retry of it.
     #[doc(alias = "IdempotencyMismatch")]
     OtherMessages,
+    /// Nothing was stored: the queue has no room for the send's key or dedup ids until others expire.
+    KeyLimit,
 }
 
 impl Queue {
     /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> QueueReply {
+        if retains_keys(payload) {
+            self.state.dedup.stop_evicting();
+            self.state.results.stop_evicting();
+        }
         self.requests.expire(self.state.now);
         let Some(entry) = frame::request_entry(payload) else {
             return self.apply_command(index, payload);
@@ -115,7 +121,7 @@ impl Queue {
         }
         let reply = self.apply_command(index, payload);
         if matches!(reply, QueueReply::Purged(_) | QueueReply::Move(_) | QueueReply::Settled(_)) {
-            self.requests.insert_reply(entry.request, &reply, self.state.now);
+            self.requests.insert_reply(&entry, &reply, self.state.now);
         }
         reply
     }
@@ -129,6 +135,9 @@ impl Queue {
         match command {
             QueueCommand::Send { idempotency_key, messages } => {
                 let location = RecordLocation { index, at: records };
+                if final_send::is_final(payload, idempotency_key.as_deref()) {
+                    return self.send_final(location, &messages);
+                }
                 if let Some(cyclic) = CyclicSend::of(payload, idempotency_key.as_deref()) {
                     return self.send(location, None, &messages, cyclic.treatment_in(self));
                 }
@@ -209,8 +218,7 @@ impl Queue {
         blocked: BlockedDeadLetters,
     ) -> QueueReply {
         let now = self.state.now;
-        self.state.dedup.expire(now);
-        self.state.results.expire(now);
+        self.expire_keys();
         if let Some(key) = &key
             && let Some(earlier) = self.state.results.get(&key.key)
         {
@@ -221,6 +229,11 @@ impl Queue {
             };
         }
         let dedup = self.find_duplicates(messages);
+        if (key.is_some() && self.state.results.is_full())
+            || !self.has_room_for_ids(messages, &dedup)
+        {
+            return QueueReply::KeyLimit;
+        }
         if let Err(error) = self.admit(location, messages, &dedup, blocked) {
             self.state.counters.refused += 1;
             return QueueReply::Refused(error);
@@ -235,6 +248,36 @@ impl Queue {
         QueueReply::Sent(replies)
     }
 
+    /// Stores a [final send](final_send).
+    fn send_final(&mut self, location: RecordLocation, messages: &[Outgoing]) -> QueueReply {
+        if self.state.version == 0 || self.is_sealed() {
+            return QueueReply::Refused(SendRejection::Unconfigured);
+        }
+        self.expire_keys();
+        let dedup = self.find_duplicates(messages);
+        let replies = self.store(location, messages, &dedup);
+        self.assign_new_messages(self.state.now);
+        self.enforce_length_limit();
+        QueueReply::Sent(replies)
+    }
+
+    fn expire_keys(&mut self) {
+        let state = &mut self.state;
+        state.dedup.expire(state.now);
+        state.results.expire(state.now);
+        state.sources.expire(state.now);
+    }
+
+    /// Returns false if a new message has a source or a dedup id, and the window for that is full.
+    fn has_room_for_ids(&self, messages: &[Outgoing], dedup: &[DedupStatus]) -> bool {
+        let mut new =
+            messages.iter().zip(dedup).filter(|(_, dedup)| matches!(dedup, DedupStatus::New));
+        new.all(|(message, _)| match message.source {
+            Some(_) => !self.state.sources.is_full(),
+            None => message.dedup_id.is_none() || !self.state.dedup.is_full(),
+        })
+    }
+
     /// Finds the messages that duplicate one of an earlier send or an earlier one of this send.
     fn find_duplicates(&self, messages: &[Outgoing]) -> Vec<DedupStatus> {
         let mut in_batch = BTreeMap::new();
@@ -242,6 +285,10 @@ impl Queue {
             let Some(key) = dedup_key(message) else { return DedupStatus::New };
             if let Some(id) = self.state.dedup.get(&key) {
                 return DedupStatus::InWindow(*id);
+            }
+            if message.source.is_some_and(|source| self.state.sources.contains(source)) {
+                // The source window has no ids, and no message has this one.
+                return DedupStatus::InWindow(MessageId(0));
             }
             let first = *in_batch.entry(key).or_insert(at);
             if first == at { DedupStatus::New } else { DedupStatus::InBatch(first) }
@@ -368,7 +415,11 @@ impl Queue {
                 Some(_) => SOURCE_WINDOW_MS,
                 None => state.config.dedup_window_ms,
             };
-            state.dedup.insert(&key, id, now.saturating_add(window));
+            let until = now.saturating_add(window);
+            match message.source {
+                Some(source) if state.dedup.is_retaining() => state.sources.insert(source, until),
+                _ => state.dedup.insert(&key, id, until),
+            }
         }
         id
     }
@@ -508,6 +559,13 @@ pub(super) struct Run {
     duplicate: bool,
 }
 
+impl StoredValue for Vec<Run> {
+    fn heap_bytes(&self) -> usize {
+        const RUN_BYTES: usize = 16;
+        self.len() * RUN_BYTES
+    }
+}
+
 impl Run {
     pub(super) fn replies(&self) -> impl Iterator<Item = SendReply> + use<> {
         let Self { first, count, duplicate } = *self;
@@ -528,6 +586,7 @@ pub(super) fn runs(replies: &[SendReply]) -> Vec<Run> {
             _ => runs.push(Run { first: id, count: 1, duplicate }),
         }
     }
+    runs.shrink_to_fit();
     runs
 }
 

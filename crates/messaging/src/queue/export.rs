@@ -81,6 +81,7 @@ impl QueueDraft {
             dead_bytes: _,
             control: _,
             outbox: _,
+            sources: _,
         } = self.queue.state;
         let format = if masked_expiries.is_some() { EXTENDED } else { VERSION };
         // Postcard encodes a struct as the concatenation of its fields.

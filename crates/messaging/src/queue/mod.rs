@@ -4,8 +4,8 @@
 //! or delivery adds about 150. The messages, their delivery progress, the deduplication window and
 //! the counters are replicated. The [`Dispatcher`] is local to the leader.
 //!
-//! **Invariant:** only a `CyclicSend` can exceed the capacity, which is checked when a send is
-//! applied.
+//! **Invariant:** only a `CyclicSend` or a [final send](final_send_payload) can exceed the capacity, which is
+//! checked when a send is applied.
 //!
 //! **Invariant:** a send is stored or rejected as a whole.
 
@@ -23,6 +23,7 @@ mod declaration;
 #[doc(hidden)]
 pub mod deferral;
 mod export;
+mod final_send;
 mod handover;
 mod leader;
 mod length_limit;
@@ -51,6 +52,7 @@ use crate::ids::{Epoch, MessageId, Millis, RequestId, SubscriptionId};
 use crate::mutants::{self, Mutant};
 use crate::request_results::RequestResults;
 use crate::snapshot;
+use crate::source_window::SourceWindow;
 use crate::sparse::{DeadBytes, MessageLocations as _, trailer};
 use crate::suspension::{mark_snapshot, split_mark};
 use batch_sequence::LatestBatches;
@@ -66,16 +68,17 @@ pub use cyclic_send::CyclicSend;
 pub use dead_letters::DeadLetterCause;
 pub use declaration::{Declaration, Inequivalence, InvalidArgument};
 pub use export::QueueDraft;
+pub use final_send::final_send_payload;
 pub use leader::{Receipt, Received};
 pub use lifetime::{LifetimeStep, TAKEOVER_GRACE_MS};
 pub use options::{DeadLetterExchange, LengthLimit, LengthOverflow, QueueOptions};
 pub use outbox::{NewDeadLetter, OutboxCommand};
 pub use redrive::{MAX_RATE, MoveBatch, MoveStep, NextMove};
 
-/// Maximum number of dedup ids per queue; beyond it, the oldest are evicted.
-pub const MAX_DEDUP_IDS: usize = 1_000_000;
-/// Maximum number of stored `Idempotency-Key` results per queue.
-pub const MAX_IDEMPOTENCY_KEYS: usize = 100_000;
+/// The number of dedup ids at which a queue's [`Window`] evicts, for as long as it does so.
+const MAX_DEDUP_IDS: usize = 1_000_000;
+/// The same for the results under an `Idempotency-Key`.
+const MAX_IDEMPOTENCY_KEYS: usize = 100_000;
 /// The time for which the result of a send is stored under its `Idempotency-Key`.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
 /// The deduplication window for messages that are dead-lettered or redriven into a queue.
@@ -296,6 +299,10 @@ struct State {
     /// A section before that of `control` stores it.
     #[serde(skip)]
     outbox: outbox::Outbox,
+    /// The moved messages that the queue has stored since `dedup` stopped evicting. A section before
+    /// that of `outbox` stores them.
+    #[serde(skip)]
+    sources: SourceWindow,
 }
 
 impl State {
@@ -307,7 +314,7 @@ impl State {
 
     /// Encodes the sections that precede the other fields in a snapshot.
     fn sections(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
+        let mut bytes = self.sources.section();
         if !self.outbox.is_empty() {
             snapshot::append_section(&mut bytes, snapshot::WITH_OUTBOX, &self.outbox);
         }
@@ -378,6 +385,7 @@ impl Queue {
             dead_bytes: DeadBytes::default(),
             control: control::ControlState::default(),
             outbox: outbox::Outbox::default(),
+            sources: SourceWindow::default(),
         };
         Self {
             state,
@@ -529,6 +537,7 @@ impl Queue {
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let handover = Handover::in_snapshot(snapshot);
         let (mut snapshot, dead_bytes) = trailer::split::<DeadBytes>(snapshot)?;
+        let sources = SourceWindow::take_section(&mut snapshot)?;
         let outbox =
             snapshot::take_section(&mut snapshot, snapshot::WITH_OUTBOX)?.unwrap_or_default();
         let control = control::ControlState::take_section(&mut snapshot)?;
@@ -538,7 +547,7 @@ impl Queue {
             }
             None => snapshot::decode(snapshot)?,
         };
-        self.state = State { control, outbox, ..state };
+        self.state = State { control, outbox, sources, ..state };
         self.state.results.restore_digests(digests);
         self.state.dead_bytes =
             dead_bytes.unwrap_or_else(|| self.estimate_dead_bytes(self.state.next.0));

@@ -9,6 +9,7 @@ use crate::dedup::Window;
 use crate::dispatch::LEVELS;
 use crate::frame::{self, Decoded};
 use crate::ids::MessageId;
+use crate::source_window::SourceWindow;
 use crate::sparse::{Details, Relocate, Relocated};
 
 impl Queue {
@@ -95,6 +96,7 @@ impl Queue {
             // A client must be able to send a lost message again.
             self.state.results = Window::new(MAX_IDEMPOTENCY_KEYS);
             self.state.dedup = Window::new(MAX_DEDUP_IDS);
+            self.state.sources = SourceWindow::default();
         }
         ids
     }

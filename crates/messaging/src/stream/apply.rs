@@ -124,6 +124,12 @@ pub enum StreamRejection {
     /// The entry is not a command of this version.
     #[error("cannot decode the stream command")]
     NotUnderstood,
+    /// The group has no room for the result of another request.
+    #[error(
+        "the memory for idempotency keys is full, and nothing was stored; retry when earlier keys \
+         have expired, or append in larger batches"
+    )]
+    KeyLimit,
 }
 
 /// The reply to a command.
@@ -152,13 +158,14 @@ impl Streams {
         if let Some(done) = self.requests.reply_to_retry(&entry, self.state.now) {
             return Ok(done);
         }
+        if self.requests.is_full(self.state.now.max(entry.stamp)) {
+            return Err(StreamRejection::KeyLimit);
+        }
         let done = self.apply_command(index, payload)?;
         match stream {
             // A retry decodes only the reply, and ignores the ID after it.
-            Some(stream) => {
-                self.requests.insert_reply(entry.request, &(&done, stream), self.state.now)
-            }
-            None => self.requests.insert_reply(entry.request, &done, self.state.now),
+            Some(stream) => self.requests.insert_reply(&entry, &(&done, stream), self.state.now),
+            None => self.requests.insert_reply(&entry, &done, self.state.now),
         }
         Ok(done)
     }

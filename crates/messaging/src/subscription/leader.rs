@@ -270,6 +270,20 @@ impl SubscriptionLeader<'_> {
         self.subscription.local.dispatcher.claim_dead_letters(max)
     }
 
+    /// Returns all dead letters in ascending order, claimed or not. They include those of earlier
+    /// leaders, which this one knows only by their failures.
+    pub fn all_dead_letters(&mut self) -> Vec<u64> {
+        let Subscription { config, progress, local, .. } = &mut *self.subscription;
+        let dispatcher = &mut local.dispatcher;
+        for (id, progress) in &*progress {
+            let is_deliverable = dispatcher.knows(*id) && dispatcher.dead_letter(*id).is_none();
+            if is_deliverable && config.policy.is_exhausted(progress.failed) {
+                dispatcher.withhold(*id);
+            }
+        }
+        dispatcher.doomed_ids().collect()
+    }
+
     /// Takes the unreported delivery progress of up to `max` messages.
     pub fn take_progress(&mut self, max: usize) -> Option<Delivered> {
         let epoch = self.epoch?;

@@ -188,8 +188,9 @@ fn forecast_includes_resize_and_rebalance_during_settle_delay() {
 #[test]
 fn forecast_includes_replica_that_waits_for_cooldown_of_its_broker() {
     let mut planner = Planner::draining(1, 0, 0);
-    assert_eq!(planner.batch().started, 1);
     let node = NodeId(1);
+    planner.cluster.apply(&CatalogCommand::DrainReducing { node });
+    assert_eq!(planner.batch().started, 1);
     let group = *planner.cluster.catalog.groups().keys().next().unwrap();
     let generation = planner.cluster.catalog.groups()[&group].generation;
     planner.cluster.apply(&CatalogCommand::EndMove { group, generation, done: true });

@@ -39,7 +39,7 @@ impl Cluster {
             client_url: "http://c".to_owned(),
             peer_url: "http://p".to_owned(),
             zone: format!("z{}", node % self.zones),
-            version: 1,
+            version: messaging::catalog::VERSION,
         };
         self.apply(&CatalogCommand::Announce { node: NodeId(node), announced });
     }
@@ -113,7 +113,7 @@ impl Cluster {
     }
 
     /// Executes plans until one is empty, in at most `rounds` rounds.
-    fn settle(&mut self, rounds: usize) -> Result<(), TestCaseError> {
+    pub(crate) fn settle(&mut self, rounds: usize) -> Result<(), TestCaseError> {
         self.now += 61_000;
         for _ in 0..=rounds {
             if self.round()? == 0 {
@@ -177,14 +177,14 @@ fn five_replicas_in_three_zones_leave_no_zone_with_majority() {
 
 #[test]
 fn under_replicated_groups_are_not_rebalanced_while_brokers_join() {
-    let mut cluster = Cluster::new(1, 1);
-    cluster.put(0, &[3; 4]);
-    cluster.announce(2);
+    let mut cluster = Cluster::new(3, 1);
+    cluster.put(0, &[5; 4]);
+    cluster.announce(4);
     cluster.now += PlanLimits::default().settle_ms;
     cluster.round().unwrap();
     assert_eq!(cluster.moves, 0);
     cluster.settle(4).unwrap();
-    assert_eq!(cluster.moves, 2);
+    assert_eq!(cluster.moves, 3);
 }
 
 fn copies() -> impl Strategy<Value = Vec<u8>> {

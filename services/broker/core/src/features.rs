@@ -47,6 +47,9 @@ pub enum Feature {
     Suspension,
     BulkReads,
     PluginExchanges,
+    RetainedKeys,
+    KeepingDrains,
+    FinalSends,
 }
 
 impl Feature {
@@ -85,6 +88,9 @@ impl Feature {
             Self::Suspension => (14, "suspensions"),
             Self::BulkReads => (14, "bulk reads"),
             Self::PluginExchanges => (14, "the exchange types x-jms-topic and x-delayed-message"),
+            Self::RetainedKeys => (15, "idempotency keys that last for their whole window"),
+            Self::KeepingDrains => (15, "a drain for which no other broker can take the replicas"),
+            Self::FinalSends => (15, "storing the dead letters of a deleted subscription"),
         }
     }
 
@@ -161,6 +167,7 @@ mod tests {
             (Feature::Captures, capture::VERSION),
             (Feature::Outbox, OutboxCommand::VERSION),
             (Feature::RequestDigests, dedup::VERSION),
+            (Feature::RetainedKeys, dedup::RETAINING_VERSION),
             (Feature::BatchedIds, DedupBatch::VERSION),
             (Feature::Suspension, messaging::suspension::VERSION),
         ];
@@ -186,6 +193,8 @@ mod tests {
             (Feature::TransactionEpochs, OutboxCommand::VERSION),
             (Feature::LeaderEpochs, OutboxCommand::VERSION),
             (Feature::BulkReads, OutboxCommand::VERSION),
+            (Feature::KeepingDrains, dedup::RETAINING_VERSION),
+            (Feature::FinalSends, dedup::RETAINING_VERSION),
         ];
         for (feature, version) in releases {
             assert_eq!(feature.version(), version, "{feature:?}");

@@ -17,6 +17,7 @@ use erased::boxed;
 use futures_util::future::BoxFuture;
 use messaging::catalog::{Catalog, CatalogCommand, Changed};
 use messaging::frame::{self, Records};
+use messaging::ids::RequestId;
 use raft_node::{Group, Groups, QueryError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -221,6 +222,23 @@ impl Node {
     /// Formats a cluster time for a response.
     pub fn timestamp(&self, cluster_ms: u64) -> String {
         rfc3339(self.skew().to_wall(cluster_ms))
+    }
+
+    /// Raises the version of an entry, so that its group keeps all keys and request IDs for their whole
+    /// windows, if every broker supports that.
+    pub(crate) fn retaining_keys(&self, payload: Bytes) -> Bytes {
+        if !self.directory.borrow().supports(Feature::RetainedKeys) {
+            return payload;
+        }
+        frame::with_min_version(payload, Feature::RetainedKeys.version())
+    }
+
+    /// Adds a request ID to an entry, so that its group applies it at most once.
+    pub(crate) fn with_request(&self, payload: Bytes, request: Option<RequestId>) -> Bytes {
+        if request.is_none() {
+            return payload;
+        }
+        self.retaining_keys(frame::with_request(payload, request))
     }
 
     /// Encodes a command without records as a log entry, stamped with the current time.

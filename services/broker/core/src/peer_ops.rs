@@ -15,7 +15,7 @@ use telemetry::trace::{Span, Value, WithContext as _};
 
 use crate::backup::continuous::{ReadLogs, SurveyLogs};
 use crate::backup::{Sessions, SourceRequest};
-use crate::catalog::pending_moves::AwaitMoves;
+use crate::catalog::pending_moves::{AwaitMoves, FlushDeadLetters};
 use crate::catalog::{CatalogAdmin, CatalogWrite, GuardedWrite, configure};
 use crate::cluster::copies::CopiesQuery;
 use crate::cluster::{PrepareQuorumLoss, RecoverReplica, TransferLeadership};
@@ -102,6 +102,7 @@ impl PeerOps {
             OpKind::ProposeToPartition => self.run::<Propose<PartitionHandle>>(group, op),
             OpKind::ConfigureQueue => self.run::<configure::ConfigureQueue>(group, op),
             OpKind::AwaitMoves => self.run::<AwaitMoves>(group, op),
+            OpKind::FlushDeadLetters => self.run::<FlushDeadLetters>(group, op),
             OpKind::ConfigurePartition => self.run::<configure::ConfigurePartition>(group, op),
             OpKind::Receive => self.run::<queues::receive::Receive>(group, op),
             OpKind::SettleJobs => self.run::<queues::settle::SettleJobs>(group, op),
@@ -132,6 +133,7 @@ impl PeerOps {
             OpKind::Question => self.run::<request_reply::ReplyAddressQuery>(group, op),
             OpKind::QueueKeyReuse => self.run::<QueueKeyReuse>(group, op),
             OpKind::PartitionKeyReuse => self.run::<PartitionKeyReuse>(group, op),
+            OpKind::KeyLookup => self.run::<topics::former_partitions::KeyLookup>(group, op),
             OpKind::DedupLookup => self.run::<topics::dedup_lookup::DedupLookup>(group, op),
             OpKind::DeadLetterSources => {
                 self.run::<queues::dead_letter_sources::SourcesQuery>(group, op)

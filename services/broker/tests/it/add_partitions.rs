@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use testkit::TIMEOUT;
 
 use crate::cluster_fixture::Cluster;
+use crate::requests::SendRequest as _;
 use crate::server::{Broker, read};
 use crate::sse::SseStream;
 
@@ -188,6 +189,38 @@ fn added_partitions_are_streamed_by_every_broker() {
         for stream in &mut streams {
             assert_eq!(positions(stream, 8).await, stored);
         }
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn retry_after_added_partitions_is_stored_once() {
+    const REQUESTS: u64 = 12;
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        // Even requests have no message key, and odd ones have three.
+        let publish = async |node: usize, number: u64| {
+            let line = |key: u64| match number % 2 {
+                0 => json!({ "data": "x" }).to_string(),
+                _ => json!({ "data": "x", "key": format!("{number}.{key}") }).to_string(),
+            };
+            let request = cluster.request(node, Method::POST, MESSAGES);
+            let request = request.header("content-type", "application/x-ndjson");
+            let request = request.header("idempotency-key", number.to_string());
+            read(request.body([0, 1, 2].map(line).join("\n")).send_when_available().await).await
+        };
+        let mut responses = Vec::new();
+        for (round, partitions) in (1..).zip([2, 3, 7]) {
+            cluster.put(0, "/v1/topics/t", json!({ "partitions": partitions })).await;
+            for number in responses.len() as u64..round * REQUESTS {
+                responses.push(publish(0, number).await);
+            }
+            for (number, first) in (0..).zip(&responses) {
+                assert_eq!(publish(1, number).await, *first, "request {number}");
+            }
+        }
+        let all = cluster.get(0, &format!("{MESSAGES}?from=earliest&limit=1000")).await;
+        assert_eq!(all["messages"].as_array().unwrap().len(), 3 * responses.len());
         cluster.stop().await;
     });
 }

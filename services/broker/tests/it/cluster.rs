@@ -208,6 +208,13 @@ fn joined_broker_gains_replicas_and_drained_broker_loses_all() {
             );
         }
         cluster.post(3, "/v1/cluster/members/b1/drain", json!({})).await;
+        // A broker that has just given up a replica takes none of that group for a minute.
+        for _ in 0..60 {
+            for group in cluster.get(3, "/v1/cluster/groups").await["groups"].as_array().unwrap() {
+                assert_eq!(group["replicas"].as_array().unwrap().len(), 3, "{group}");
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
         cluster
             .until(3, "/v1/cluster", |view| {
                 let brokers = view["brokers"].as_array().unwrap();
@@ -230,12 +237,39 @@ fn joined_broker_gains_replicas_and_drained_broker_loses_all() {
 }
 
 #[test]
+fn drain_without_spare_broker_keeps_replicas_and_reports_why() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        let replicas = |queue: &Value| queue["placement"]["replicas"].as_array().unwrap().len();
+        let blocked = |view: &Value| {
+            let mut brokers = view["brokers"].as_array().unwrap().iter();
+            brokers.find_map(|broker| Some(broker["drain_blocked"].as_str()?.to_owned()))
+        };
+        cluster.put(0, "/v1/queues/before", json!({})).await;
+        let view = cluster.post(0, "/v1/cluster/members/b3/drain", json!({})).await;
+        assert!(blocked(&view).unwrap().contains("no other broker can take 1 of"), "{view}");
+        assert_eq!(replicas(&cluster.put(0, "/v1/queues/during", json!({})).await), 2);
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert_eq!(replicas(&cluster.get(0, "/v1/queues/before").await), 3);
+
+        cluster.join().await;
+        for path in ["/v1/queues/before", "/v1/queues/during"] {
+            let is_on_b4 =
+                |queue: &Value| queue["placement"]["replicas"].to_string().contains("b4");
+            cluster.until(0, path, |queue| replicas(queue) == 3 && is_on_b4(queue)).await;
+        }
+        assert_eq!(blocked(&cluster.get(0, "/v1/cluster").await), None);
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn put_of_current_settings_during_drain_keeps_replication_factor() {
     simulator::test(async |world| {
         let cluster = Cluster::start(&world).await;
         cluster.put(0, "/v1/queues/q", json!({})).await;
         cluster.put(0, "/v1/topics/t", json!({})).await;
-        cluster.post(0, "/v1/cluster/members/b3/drain", json!({})).await;
+        cluster.post(0, "/v1/cluster/members/b3/drain?reduce_replicas=true", json!({})).await;
         let has_left = |placement: &Value| placement["replicas"].as_array().unwrap().len() == 2;
         cluster.until(0, "/v1/queues/q", |queue| has_left(&queue["placement"])).await;
         cluster.until(0, "/v1/topics/t", |topic| has_left(&topic["placement"][0])).await;
@@ -283,7 +317,8 @@ fn replica_moves_fail_no_request() {
         });
         let moving = async {
             for broker in ["b1", "b2"] {
-                cluster.post(0, &format!("/v1/cluster/members/{broker}/drain"), json!({})).await;
+                let drain = format!("/v1/cluster/members/{broker}/drain?reduce_replicas=true");
+                cluster.post(0, &drain, json!({})).await;
                 cluster
                     .until(0, "/v1/cluster", |view| {
                         let brokers = view["brokers"].as_array().unwrap();

@@ -100,14 +100,14 @@ fn drain_counts_replicas_that_have_not_started_to_move() {
         cluster.put(0, "/v1/queues/q", json!({})).await;
         publish(&cluster, MESSAGES, 2).await;
         publish(&cluster, "/v1/queues/q/messages", 1).await;
-        // The last replica of each group then has no broker to move to.
+        // The replicas then have no broker to move to.
         for name in ["b1", "b2", "b3"] {
             cluster.post(0, &format!("/v1/cluster/members/{name}/drain"), json!({})).await;
         }
         for node in 0..3 {
             let is_waiting = |view: &Value| {
                 let messages = outgoing_total(view, "bytes_left") / MESSAGE_BYTES;
-                view["moving"] == 0 && outgoing_total(view, "replicas") == 2 && messages == 3
+                view["moving"] == 0 && outgoing_total(view, "replicas") == 6 && messages == 9
             };
             cluster.until(node, "/v1/cluster", is_waiting).await;
         }

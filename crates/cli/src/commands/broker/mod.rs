@@ -67,9 +67,15 @@ pub(crate) enum BrokerCommand {
         to: Option<String>,
     },
     /// Start moving all replicas off a broker.
+    ///
+    /// A replica stays until another broker can take it. With --wait, the command fails if none can.
     Drain {
         /// Broker name or ID.
         broker: Segment,
+        /// Remove the replicas that no other broker can take, except the last one of a group. Their
+        /// data then has fewer copies.
+        #[arg(long)]
+        reduce_replicas: bool,
         #[command(flatten)]
         wait: WaitArgs,
     },
@@ -137,10 +143,8 @@ pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Re
             transfer(session, requests.transfer(&body)).await
         }
         BrokerCommand::Snapshot { file, stale } => snapshot::save(session, &file, stale).await,
-        BrokerCommand::Drain { broker, wait } => {
-            session.execute(requests.drain(&broker), &format!("draining broker {broker}")).await?;
-            let Some(limit) = wait.limit() else { return Ok(()) };
-            Box::pin(wait::drained(session, limit, &broker)).await
+        BrokerCommand::Drain { broker, reduce_replicas, wait } => {
+            drain(session, requests.drain(&broker, reduce_replicas), &broker, wait).await
         }
         BrokerCommand::Wait(limit) => Box::pin(wait::settled(session, limit)).await,
         BrokerCommand::CopyLimit { mib_per_second, reset } => {
@@ -163,6 +167,24 @@ pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Re
             session.execute(requests.undrain(&broker), &done).await
         }
     }
+}
+
+async fn drain(
+    session: &Session,
+    request: Request<ClusterStatus>,
+    broker: &str,
+    wait: WaitArgs,
+) -> anyhow::Result<()> {
+    let response = http::send(request).await?;
+    session.confirm(&response, &format!("draining broker {broker}"))?;
+    let cluster = http::parse(&response)?;
+    if let Some(limit) = wait.limit() {
+        return Box::pin(wait::drained(session, limit, broker, cluster.revision)).await;
+    }
+    if let Some(blocked) = wait::find(&cluster, broker).and_then(wait::blocked_drain) {
+        output::note!("{blocked}");
+    }
+    Ok(())
 }
 
 async fn list(session: &Session, request: Request<ClusterStatus>) -> anyhow::Result<()> {
@@ -194,6 +216,9 @@ async fn list(session: &Session, request: Request<ClusterStatus>) -> anyhow::Res
         say!("moves waiting: {waiting}{rate}");
     }
     for status in &cluster.brokers {
+        if let Some(blocked) = wait::blocked_drain(status) {
+            output::event(&blocked);
+        }
         for (verb, copies) in [("receives", status.incoming), ("gives up", status.outgoing)] {
             let Some(copies) = copies else { continue };
             let replicas = count(copies.replicas, "replica");

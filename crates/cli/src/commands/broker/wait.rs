@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use api::broker::{BrokerStatus, ClusterStatus, ReplicaCopies};
 use api::copy_progress::CopyProgress;
 
@@ -13,22 +13,22 @@ use crate::output::count;
 
 const NOT_STARTED: &str = " (waiting for a move to start)";
 
-/// Waits until `broker`, a name or an ID, hosts no replicas.
+/// Waits until `broker`, a name or an ID, hosts no replicas. The catalog has its drain at `revision`.
 pub(super) async fn drained(
     session: &Session,
     limit: WaitLimit,
     broker: &str,
+    revision: u64,
 ) -> anyhow::Result<()> {
-    let mut has_started = false;
     let poll = async || {
         let cluster = status(session).await?;
         let found = find(&cluster, broker);
         let found = found.with_context(|| format!("broker {broker} is no longer a member"))?;
         // The responding broker may not have applied the drain yet.
-        if has_started && !found.broker.draining {
-            bail!("the drain of broker {broker} was cancelled");
+        if cluster.revision >= revision {
+            ensure!(found.broker.draining, "the drain of broker {broker} was cancelled");
+            check_unblocked(&cluster, found)?;
         }
-        has_started = found.broker.draining;
         Ok(remaining_drain(&cluster, found))
     };
     let done = format!("broker {broker} hosts no replicas");
@@ -37,13 +37,23 @@ pub(super) async fn drained(
 
 /// Waits until the broker with this ID has started and received its share of the replicas.
 pub(super) async fn joined(session: &Session, limit: WaitLimit, id: &str) -> anyhow::Result<()> {
-    let poll = async || Ok(remaining_join(&status(session).await?, id));
+    let poll = async || {
+        let cluster = status(session).await?;
+        if find(&cluster, id).is_some_and(|new| new.broker.up) {
+            check_drains(&cluster)?;
+        }
+        Ok(remaining_join(&cluster, id))
+    };
     until_finished(session, limit, QUIET_PERIOD, &format!("broker {id} has joined"), poll).await
 }
 
 /// Waits until no replica is moving, due to move, catching up or left on a draining broker.
 pub(super) async fn settled(session: &Session, limit: WaitLimit) -> anyhow::Result<()> {
-    let poll = async || Ok(remaining_copies(&status(session).await?));
+    let poll = async || {
+        let cluster = status(session).await?;
+        check_drains(&cluster)?;
+        Ok(remaining_copies(&cluster))
+    };
     until_finished(session, limit, QUIET_PERIOD, "no replica is being copied", poll).await
 }
 
@@ -51,7 +61,26 @@ async fn status(session: &Session) -> anyhow::Result<ClusterStatus> {
     http::fetch(session.broker()?.cluster_status()).await
 }
 
-fn find<'a>(cluster: &'a ClusterStatus, name_or_id: &str) -> Option<&'a BrokerStatus> {
+/// Describes the broker's drain if it cannot finish.
+pub(super) fn blocked_drain(status: &BrokerStatus) -> Option<String> {
+    let reason = status.drain_blocked.as_ref()?;
+    Some(format!("the drain of broker {} is blocked: {reason}", status.broker.name))
+}
+
+/// Fails if the broker's drain cannot finish. A broker that is about to join may still unblock it.
+fn check_unblocked(cluster: &ClusterStatus, status: &BrokerStatus) -> anyhow::Result<()> {
+    let is_growing = cluster.brokers.iter().any(|other| other.broker.awaited);
+    match blocked_drain(status) {
+        Some(blocked) if !is_growing => bail!(blocked),
+        _ => Ok(()),
+    }
+}
+
+fn check_drains(cluster: &ClusterStatus) -> anyhow::Result<()> {
+    cluster.brokers.iter().try_for_each(|status| check_unblocked(cluster, status))
+}
+
+pub(super) fn find<'a>(cluster: &'a ClusterStatus, name_or_id: &str) -> Option<&'a BrokerStatus> {
     let is_match =
         |status: &&BrokerStatus| status.broker.name == name_or_id || status.broker.id == name_or_id;
     cluster.brokers.iter().find(is_match)
@@ -147,5 +176,18 @@ mod tests {
         let remaining = remaining_copies(&status).unwrap();
         assert_eq!(remaining.activity, "copying 900 replicas");
         assert_eq!(remaining.progress.unwrap().seconds_left, Some(9));
+    }
+
+    #[test]
+    fn blocked_drain_ends_wait_unless_broker_is_joining() {
+        let broker = json!({ "id": "1", "name": "b1", "client_url": "", "peer_url": "", "up": true,
+            "draining": true, "votes": true, "replicas": 1, "preferred": 0, "drain_blocked": "why" });
+        let status = json!({ "revision": 1, "groups": 1, "moving": 0, "leaving": 0,
+            "brokers": [broker, broker] });
+        let mut status: ClusterStatus = serde_json::from_value(status).unwrap();
+        let error = check_drains(&status).unwrap_err();
+        assert_eq!(error.to_string(), "the drain of broker b1 is blocked: why");
+        status.brokers[1].broker.awaited = true;
+        check_drains(&status).unwrap();
     }
 }

@@ -62,12 +62,13 @@ impl Service for Run {
         raft::settings_with_other_token(&self.cluster, node)
     }
 
-    /// A broker that hosts replicas cannot be removed, so it is drained first.
+    /// A broker that hosts replicas cannot be removed, so it is drained first. No other broker can take them.
     async fn replace(&mut self, node: usize) {
         let endpoint = &self.cluster.endpoints()[(node + 1) % MEMBERS];
         let member = &self.cluster.members[node];
         let path = format!("{BROKERS}/{}", member.name());
-        let drain = || endpoint.request(Method::POST, &format!("{path}/drain"));
+        let drain =
+            || endpoint.request(Method::POST, &format!("{path}/drain?reduce_replicas=true"));
         retry("the broker is drained", drain, None).await;
         let remove = || endpoint.request(Method::DELETE, &path);
         retry("the broker is removed", remove, Some("member-not-found")).await;

@@ -3,7 +3,7 @@
 use consensus::NodeId;
 
 use super::{CatalogRejection, CatalogReply, Changed};
-use crate::catalog::{BrokerEntry, BrokerRegistration, Catalog, ChangedItem};
+use crate::catalog::{BrokerEntry, BrokerRegistration, Catalog, ChangedItem, Drain};
 use crate::catalog::{MAX_BROKER_TEXT, MAX_BROKERS, MAX_FORGOTTEN};
 
 impl Catalog {
@@ -80,12 +80,20 @@ impl Catalog {
         })
     }
 
-    pub(super) fn set_draining(&mut self, node: NodeId, draining: bool) -> CatalogReply {
-        self.change_broker(node, |broker| {
-            let differs = broker.draining != draining;
-            broker.draining = draining;
+    pub(super) fn set_drain(&mut self, node: NodeId, drain: Option<Drain>) -> CatalogReply {
+        let reduces = drain == Some(Drain::Reducing);
+        let did_reduce = self.reduces_replicas(node);
+        let changed = self.change_broker(node, |broker| {
+            let differs = broker.draining != drain.is_some() || reduces != did_reduce;
+            broker.draining = drain.is_some();
             differs
-        })
+        })?;
+        if reduces {
+            self.reducing_drains.insert(node);
+        } else {
+            self.reducing_drains.remove(&node);
+        }
+        Ok(changed)
     }
 
     /// Modifies a broker. `change` returns true if it changed anything.
@@ -120,6 +128,7 @@ impl Catalog {
         self.abandon_removals(node);
         self.state.brokers.remove(&node);
         self.kafka.brokers.remove(&node);
+        self.reducing_drains.remove(&node);
         self.state.forgotten.push_back(node);
         if self.state.forgotten.len() > MAX_FORGOTTEN {
             self.state.forgotten.pop_front();

@@ -93,10 +93,11 @@ pub enum CatalogRejection {
         /// The number of brokers that are not draining.
         has: usize,
     },
-    /// All brokers are down or draining.
+    /// All brokers are down or draining, or a new group would have a single replica only because the
+    /// other brokers are down.
     #[error(
-        "no broker can host new replicas: all are down or draining; start or undrain a broker, \
-         then retry"
+        "too few brokers can host new replicas: the others are down or draining; start or undrain \
+         a broker, then retry"
     )]
     NoBrokers,
     /// A resource limit is reached.

@@ -51,6 +51,7 @@ impl Catalog {
         if let Some(broker) = self.state.brokers.get_mut(&survivor) {
             broker.draining = false;
         }
+        self.reducing_drains.clear();
         self.history.end();
         self.state.next_group += ID_GAP;
         self.state.next_subscription += ID_GAP;

@@ -12,7 +12,7 @@ mod topics;
 
 use bytes::Bytes;
 
-use super::{Catalog, CatalogCommand};
+use super::{Catalog, CatalogCommand, Drain};
 use crate::frame::{self, Decoded};
 use crate::ids::Name;
 
@@ -77,7 +77,10 @@ impl Catalog {
             }
             CatalogCommand::Announce { node, announced } => self.register(node, announced),
             CatalogCommand::SetUp { node, up } => self.set_up(node, up),
-            CatalogCommand::SetDraining { node, on } => self.set_draining(node, on),
+            CatalogCommand::SetDraining { node, on } => {
+                self.set_drain(node, on.then_some(Drain::Keeping))
+            }
+            CatalogCommand::DrainReducing { node } => self.set_drain(node, Some(Drain::Reducing)),
             CatalogCommand::Forget { node } => self.forget(node),
             CatalogCommand::BeginMove { group, expect, add, remove } => {
                 self.begin_move(group, expect, add, remove)

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use consensus::{GroupId, NodeId};
 
 use super::CatalogRejection;
-use crate::catalog::assignment::place_on;
+use crate::catalog::assignment::{min_replicas, place_on};
 use crate::catalog::{COMEBACK_MS, MAX_GROUPS, MAX_REPLICAS};
 use crate::catalog::{Catalog, ChangedItem, Kind, Placement, ReplicationFactor};
+
+/// The cluster version from which a new group has a second replica wherever that is possible.
+const SECOND_REPLICA_VERSION: u32 = 15;
 
 impl Catalog {
     /// Validates and returns the replication factor, given the `current` one of an existing
@@ -31,16 +34,29 @@ impl Catalog {
         Ok(asked)
     }
 
-    /// Checks that `more` groups are within the limit and that a broker can host them.
-    pub(super) fn check_groups(&self, more: usize) -> Result<(), CatalogRejection> {
+    /// Checks that `more` groups are within the limit and that enough brokers are up to host them.
+    pub(super) fn check_groups(&self, more: usize, wanted: u8) -> Result<(), CatalogRejection> {
         if self.state.groups.len() + more > MAX_GROUPS {
             let what = "partitions and queues in total";
             return Err(CatalogRejection::Limit { what, max: MAX_GROUPS });
         }
-        if more > 0 && self.state.brokers.values().all(|broker| !broker.up || broker.draining) {
+        if more == 0 {
+            return Ok(());
+        }
+        let brokers = &self.state.brokers;
+        let hosts = || brokers.iter().filter(|(node, _)| self.takes_second_replica(**node));
+        let up = hosts().filter(|(_, broker)| broker.up).count();
+        if brokers.values().all(|broker| !broker.up || broker.draining)
+            || up < min_replicas(wanted, hosts().count())
+        {
             return Err(CatalogRejection::NoBrokers);
         }
         Ok(())
+    }
+
+    /// Returns true if a new group gets a replica on `node` rather than start with a single one.
+    fn takes_second_replica(&self, node: NodeId) -> bool {
+        self.state.min_version >= SECOND_REPLICA_VERSION && !self.reduces_replicas(node)
     }
 
     /// Creates a group. Call [`check_groups`](Self::check_groups) first.
@@ -57,7 +73,9 @@ impl Catalog {
     ) -> GroupId {
         let group = GroupId(self.state.next_group);
         self.state.next_group += 1;
-        let placement = place_on(assigned, &self.state.brokers, &self.load, wanted, kind);
+        let takes_second = |node| self.takes_second_replica(node);
+        let placement =
+            place_on(assigned, &self.state.brokers, &self.load, wanted, kind, &takes_second);
         let placement = placement.expect("check_groups found an eligible broker");
         self.load.add(&placement);
         self.state.groups.insert(group, Arc::new(placement));

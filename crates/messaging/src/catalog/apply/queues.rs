@@ -61,7 +61,7 @@ impl Catalog {
             if self.state.queues.len() >= MAX_QUEUES {
                 return Err(CatalogRejection::Limit { what: "queues", max: MAX_QUEUES });
             }
-            self.check_groups(1)?;
+            self.check_groups(1, replicas)?;
             let group = self.create_group(Kind::Queue { name: name.clone() }, replicas);
             let created_ms = self.state.now;
             let queue = QueueEntry { group, version: 1, replicas, config, notes, created_ms };

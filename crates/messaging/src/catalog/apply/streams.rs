@@ -23,7 +23,7 @@ impl Catalog {
             return Err(CatalogRejection::Limit { what: "stream groups", max });
         }
         let replicas = self.replication_factor(copies, None)?;
-        self.check_groups(groups as usize)?;
+        self.check_groups(groups as usize, replicas)?;
         let groups =
             (0..groups).map(|number| self.create_group(Kind::Streams { number }, replicas));
         let groups = groups.collect();

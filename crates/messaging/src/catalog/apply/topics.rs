@@ -72,7 +72,7 @@ impl Catalog {
         }
         let replicas =
             self.replication_factor(copies, existing.as_ref().map(|topic| topic.replicas))?;
-        self.check_groups((partitions - current) as usize)?;
+        self.check_groups((partitions - current) as usize, replicas)?;
         let differs = existing.as_ref().is_some_and(|topic| {
             partitions != current
                 || topic.retention != retention
@@ -98,6 +98,9 @@ impl Catalog {
             for group in &topic.partitions {
                 self.set_replication_factor(*group, replicas);
             }
+        }
+        if current > 0 && partitions > current {
+            self.record_growth(&name, current);
         }
         let mut assignments = assignments.into_iter();
         for number in current..partitions {
@@ -128,6 +131,7 @@ impl Catalog {
         }
         self.deleted_topics.insert(name.as_str());
         self.kafka.murmur2_topics.remove(&name);
+        self.topic_growth.remove(&name);
         self.topic_settings.remove(&name);
         self.remove_bindings_to(&Destination::Topic(name.clone()));
         self.remove_capture(&CaptureTarget::Topic(name.clone()));

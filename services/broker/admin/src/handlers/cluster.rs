@@ -23,7 +23,7 @@ use chassis::routing::{delete, get, post};
 use consensus::NodeId;
 use erased::InsertEach as _;
 use http::StatusCode;
-use messaging::catalog::{Catalog, Placement};
+use messaging::catalog::{BlockedReplicas, Catalog, Drain, Placement};
 use messaging::ids::Name;
 use raft_node::{MemberEntry, MemberList};
 use serde::Deserialize;
@@ -56,6 +56,9 @@ async fn show(State(broker): State<Arc<Broker>>) -> Result<Json<ClusterStatus>, 
     for (view, member) in status.brokers.iter_mut().zip(&members.members) {
         view.incoming = copies.incoming(member.node);
         view.outgoing = copies.outgoing(member.node);
+        if view.broker.draining {
+            view.drain_blocked = describe_blocked(&catalog, member.node);
+        }
     }
     status.waiting = copies.waiting();
     status.moves_per_second = copies.moves_per_second();
@@ -64,6 +67,27 @@ async fn show(State(broker): State<Arc<Broker>>) -> Result<Json<ClusterStatus>, 
         status.move_mib_per_second = Some(limit.mib_per_second);
     }
     Ok(Json(status))
+}
+
+/// Returns the reason why the drain of `node` cannot finish, with its remedy.
+fn describe_blocked(catalog: &Catalog, node: NodeId) -> Option<String> {
+    let BlockedReplicas { without_receiver, without_majority } = catalog.blocked_replicas(node);
+    if without_receiver > 0 {
+        let remedy = if catalog.reduces_replicas(node) {
+            "add, start or undrain a broker"
+        } else {
+            "add, start or undrain a broker, or accept fewer replicas with --reduce-replicas"
+        };
+        return Some(format!(
+            "no other broker can take {without_receiver} of its replicas; {remedy}"
+        ));
+    }
+    (without_majority > 0).then(|| {
+        format!(
+            "too few replicas are usable in {without_majority} of its groups; start their brokers, or \
+             recover or delete these groups"
+        )
+    })
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -165,20 +189,36 @@ async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct DrainParams {
+    reduce_replicas: bool,
+}
+
 /// Drain a broker
 ///
 /// Starts moving all replicas to other brokers. `GET /v1/cluster` shows the replicas and the bytes
 /// that remain.
+///
+/// A replica stays until another broker can take it, unless `reduce_replicas` is set. The broker's
+/// `drain_blocked` then has the reason.
 #[utoipa::path(post, path = "/v1/cluster/members/{id}/drain", tag = "cluster",
-    params(("id" = String, Path, description = "Id or name of the broker."), RetryHeader),
+    params(("id" = String, Path, description = "Id or name of the broker."), RetryHeader,
+        ("reduce_replicas" = Option<bool>, Query,
+            description = "Removes the replicas that no other broker can take, except the last one \
+                of a group. Their data then has fewer copies. Default: false.")),
     responses(
         (status = 200, body = ClusterStatus, description = "The cluster state."),
-        (status = 404, description = "`member-not-found`")))]
+        (status = 404, description = "`member-not-found`"),
+        (status = 409, description = "`conflict`: no other broker can take a replica, or \
+            `reduce_replicas` is set, and a broker runs an older release.")))]
 async fn drain(
     State(broker): State<Arc<Broker>>,
     Path(id): Path<String>,
+    Query(DrainParams { reduce_replicas }): Query<DrainParams>,
 ) -> Result<Json<ClusterStatus>, Problem> {
-    set_draining(broker, &id, true).await
+    let drain = if reduce_replicas { Drain::Reducing } else { Drain::Keeping };
+    set_draining(broker, &id, Some(drain)).await
 }
 
 /// Undrain a broker
@@ -193,16 +233,16 @@ async fn undrain(
     State(broker): State<Arc<Broker>>,
     Path(id): Path<String>,
 ) -> Result<Json<ClusterStatus>, Problem> {
-    set_draining(broker, &id, false).await
+    set_draining(broker, &id, None).await
 }
 
 async fn set_draining(
     broker: Arc<Broker>,
     id: &str,
-    draining: bool,
+    drain: Option<Drain>,
 ) -> Result<Json<ClusterStatus>, Problem> {
     let node = broker.cluster.find_broker(id).await?.node;
-    with_broker_names(&broker, broker.cluster.drain_broker(node, draining).await).await?;
+    with_broker_names(&broker, broker.cluster.drain_broker(node, drain).await).await?;
     show(State(broker)).await
 }
 

@@ -131,7 +131,7 @@ impl CatalogAdmin {
         read: &CatalogRead,
         command: &CatalogCommand,
     ) -> Result<(), AdminError> {
-        self.await_moves(command).await;
+        self.await_moves(command).await?;
         if let CatalogCommand::DeleteQueue { name } = command
             && let Some(group) = self.group_to_retire(name).await?
         {

@@ -176,7 +176,7 @@ impl CatalogAdmin {
             };
             let before = self.node.catalog_for(Feature::KafkaCatalog).await?;
             check_name(&before, &write.command)?;
-            self.await_moves(&write.command).await;
+            self.await_moves(&write.command).await?;
             let applied = Box::pin(self.write_catalog(&write)).await;
             if let Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) = applied {
                 // The caller looks up the queue again, and must find the change that won.
@@ -191,18 +191,18 @@ impl CatalogAdmin {
     }
 
     /// Waits for the dead letters and forwards of the subscriptions that `command` deletes.
-    async fn await_moves(&self, command: &CatalogCommand) {
+    async fn await_moves(&self, command: &CatalogCommand) -> Result<(), AdminError> {
         let (topic, only) = match command {
             CatalogCommand::DeleteTopic { name } => (name, None),
             CatalogCommand::DeleteSubscription { topic, name } => (topic, Some(name)),
-            _ => return,
+            _ => return Ok(()),
         };
-        let Ok(topic) = self.node.directory().topic(topic) else { return };
+        let Ok(topic) = self.node.directory().topic(topic) else { return Ok(()) };
         let moves = match only {
             Some(name) => AwaitMoves::of(&self.router, topic.subscriptions.get(name)),
             None => AwaitMoves::of(&self.router, topic.subscriptions.values()),
         };
-        moves.wait(&self.router, &topic).await;
+        self.finish_moves(&topic, moves).await
     }
 
     /// Applies a [`KafkaCommand::CreateTopic`], and waits until the partitions have their settings.

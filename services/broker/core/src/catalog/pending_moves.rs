@@ -1,18 +1,23 @@
 //! Lets the [moves](crate::moves) of a source finish before a request removes its messages.
 //!
 //! The wait is limited, because such a request is also the remedy for a destination that stays blocked.
+//! A deletion then flushes the remaining dead letters into their queue.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::problem::Code;
 use erased::join_all;
 use futures_util::future::BoxFuture;
 use messaging::ids::SubscriptionId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
+use super::CatalogAdmin;
 use crate::directory::{PartitionHandle, SubscriptionHandle, TopicHandle};
-use crate::error::MessageError;
+use crate::error::{AdminError, MessageError, NotFound, Rejection};
+use crate::features::Feature;
+use crate::moves::SubscriptionDeadLetters;
 use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 
@@ -102,5 +107,63 @@ impl Op for AwaitMoves {
 
     fn wait_ms(&self) -> u64 {
         MOVE_WAIT.as_millis() as u64
+    }
+}
+
+impl CatalogAdmin {
+    /// Prepares the deletion of the subscriptions that `moves` selects. Fails if a dead letter would be lost.
+    pub(super) fn finish_moves<'a>(
+        &'a self,
+        topic: &'a TopicHandle,
+        moves: AwaitMoves,
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
+        Box::pin(async move {
+            let flush = FlushDeadLetters(moves.dead_lettering.clone());
+            moves.wait(&self.router, topic).await;
+            if flush.0.is_empty() || !self.node.supports(Feature::FinalSends).await {
+                return Ok(());
+            }
+            let mut flushes = Vec::with_capacity(topic.partitions.len());
+            for partition in &topic.partitions {
+                // The deletion is the remedy for a partition that has lost its quorum.
+                if self.has_healthy_majority(&**partition) {
+                    flushes.push(self.router.run(partition, flush.clone()));
+                }
+            }
+            match join_all(flushes).await.into_iter().find_map(Result::err) {
+                // The catalog reports a topic that was deleted meanwhile.
+                None | Some(MessageError::NotFound(NotFound::Topic(_))) => Ok(()),
+                Some(error) => Err(not_flushed(topic, &error)),
+            }
+        })
+    }
+}
+
+fn not_flushed(topic: &TopicHandle, cause: &MessageError) -> AdminError {
+    let code = if cause.code() == Code::DiskFull { Code::DiskFull } else { Code::Unavailable };
+    let detail = format!(
+        "nothing was deleted, because the waiting dead letters of topic `{}` cannot be stored in their \
+         queue; retry, or remove the subscription's `dead_letter` to discard them: {cause}",
+        topic.name
+    );
+    AdminError::Rejected(Rejection { code, detail })
+}
+
+/// Makes the leader of a partition store all dead letters of these subscriptions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FlushDeadLetters(Vec<SubscriptionId>);
+
+impl Op for FlushDeadLetters {
+    const KIND: OpKind = OpKind::FlushDeadLetters;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
+    const IDEMPOTENT: bool = true;
+    type On = PartitionHandle;
+    type Reply = ();
+
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
+        for id in self.0 {
+            Box::pin(SubscriptionDeadLetters::flush(&ctx, id)).await?;
+        }
+        Ok(())
     }
 }

@@ -16,6 +16,7 @@ use crate::directory::QueueHandle;
 use crate::error::AdminError;
 use crate::features::Feature;
 use crate::node::Node;
+use crate::route::GroupHandle;
 
 impl CatalogAdmin {
     /// Deletes a queue at an operator's request.
@@ -45,19 +46,23 @@ impl CatalogAdmin {
 
     /// Returns true if a majority of the queue's replicas is healthy, or if its leader responds anyway.
     async fn has_quorum(&self, queue: &Arc<QueueHandle>) -> bool {
+        self.has_healthy_majority(&**queue)
+            || self.router.run(queue, ConfigureQueue { revision: 0 }).await.is_ok()
+    }
+
+    pub(super) fn has_healthy_majority(&self, group: &impl GroupHandle) -> bool {
         let peers = &self.router.peers;
         let is_serving = |node| {
             if node == self.node.id() {
-                !queue.route.is_corrupt()
+                !group.route().is_corrupt()
             } else {
                 peers.name(node).is_some() && !peers.is_unresponsive(node)
             }
         };
-        let replicas = &queue.route.placement().replicas;
+        let replicas = &group.route().placement().replicas;
         let healthy =
             replicas.iter().filter(|replica| !replica.damaged && is_serving(replica.node));
         healthy.count() > replicas.len() / 2
-            || self.router.run(queue, ConfigureQueue { revision: 0 }).await.is_ok()
     }
 }
 

@@ -9,6 +9,7 @@ use consensus::{GroupId, Membership, NodeId};
 use messaging::catalog::{Catalog, CatalogCommand};
 
 use crate::directory::AnyGroup;
+use crate::features::Feature;
 use crate::route::{LOST_GROUP_REMEDY, Router};
 
 /// Maximum number of groups that `/readyz` names.
@@ -34,8 +35,8 @@ pub(crate) fn check_no_lost_groups(router: &Router) -> Result<(), String> {
     Err(format!("no replica survived of {}; {LOST_GROUP_REMEDY}", lost.join(", ")))
 }
 
-/// Returns the commands that clean up after lost brokers: their catalog entries once they host
-/// nothing, and the replica removals that they will never confirm.
+/// Returns the commands that clean up after lost brokers: their replicas, their catalog entries once
+/// they host nothing, and the replica removals that they will never confirm.
 pub(super) fn cleanup(catalog: &Catalog, members: &Membership) -> Vec<CatalogCommand> {
     let mut unconfirmed: BTreeMap<NodeId, Vec<(GroupId, u64)>> = BTreeMap::new();
     for (group, nodes) in catalog.leaving() {
@@ -49,9 +50,16 @@ pub(super) fn cleanup(catalog: &Catalog, members: &Membership) -> Vec<CatalogCom
         let mut moves = catalog.moving().iter().filter_map(|id| catalog.groups().get(id)?.move_);
         moves.any(|moving| [moving.add, moving.remove].contains(&Some(node)))
     };
-    let removed = catalog.brokers().keys().copied().filter(|node| !members.is_member(*node));
-    let unused = removed.filter(|node| catalog.load().of(*node).replicas == 0 && !is_moving(*node));
+    let removed = || catalog.brokers().keys().copied().filter(|node| !members.is_member(*node));
+    // A replica on a lost broker is no copy, so it need not wait for a broker that can take it.
+    let can_reduce = Feature::KeepingDrains.is_in(catalog.min_version());
+    let is_kept =
+        |node: &NodeId| catalog.brokers()[node].draining && !catalog.reduces_replicas(*node);
+    let kept = removed().filter(|node| can_reduce && is_kept(node));
+    let drains = kept.map(|node| CatalogCommand::DrainReducing { node });
+    let unused =
+        removed().filter(|node| catalog.load().of(*node).replicas == 0 && !is_moving(*node));
     let removals =
         unconfirmed.into_iter().map(|(node, copies)| CatalogCommand::Left { node, copies });
-    removals.chain(unused.map(|node| CatalogCommand::Forget { node })).collect()
+    removals.chain(drains).chain(unused.map(|node| CatalogCommand::Forget { node })).collect()
 }

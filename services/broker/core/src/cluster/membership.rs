@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use consensus::NodeId;
 use erased::boxed;
-use messaging::catalog::{CATALOG, Catalog, CatalogCommand, CatalogRejection};
+use messaging::catalog::{CATALOG, Catalog, CatalogCommand, CatalogRejection, Drain};
 use raft_node::{MemberEntry, MemberError, MemberList, MemberRequest, Members};
 
 use super::ClusterAdmin;
 use crate::directory::BrokerView;
 use crate::error::AdminError;
+use crate::features::Feature;
 
 impl ClusterAdmin {
     /// Returns the locally applied catalog and the members of its Raft group.
@@ -70,10 +71,23 @@ impl ClusterAdmin {
         Ok(())
     }
 
-    /// Starts or stops moving all replicas off a broker.
+    /// Starts moving all replicas off a broker, or stops that if `drain` is `None`.
     #[boxed]
-    pub async fn drain_broker(&self, node: NodeId, on: bool) -> Result<(), AdminError> {
-        self.node.manage(&CatalogCommand::SetDraining { node, on }).await.map(drop)
+    pub async fn drain_broker(&self, node: NodeId, drain: Option<Drain>) -> Result<(), AdminError> {
+        let catalog = self.node.catalog_for(Feature::KeepingDrains).await?;
+        let command = match drain {
+            Some(Drain::Reducing) => {
+                Feature::KeepingDrains.check(&catalog)?;
+                CatalogCommand::DrainReducing { node }
+            }
+            // The planner of an earlier release would remove these replicas.
+            Some(Drain::Keeping) if catalog.blocked_replicas(node).without_receiver > 0 => {
+                Feature::KeepingDrains.check(&catalog)?;
+                CatalogCommand::SetDraining { node, on: true }
+            }
+            _ => CatalogCommand::SetDraining { node, on: drain.is_some() },
+        };
+        self.node.manage(&command).await.map(drop)
     }
 
     /// Finds a member by id or name.

@@ -312,6 +312,7 @@ impl Reconciler {
         let mut topic = self.topic_handle(name, entry, partitions, before.as_ref());
         topic.key_hash = catalog.key_hash(name);
         topic.settings = settings;
+        topic.growth = catalog.topic_growth(name);
         directory.topics.insert(name.clone(), Arc::new(topic));
     }
 

@@ -34,7 +34,8 @@ pub(super) fn choose(mut candidates: Vec<Candidate<'_>>, up: usize) -> Vec<NodeI
     let up = up.min(candidates.len());
     // An even number of voters tolerates no more failures than the odd number below it.
     let largest_odd = if up.is_multiple_of(2) { up.saturating_sub(1) } else { up };
-    let count = largest_odd.min(MAX_VOTERS).max(current);
+    // A single voter would acknowledge changes that are on one disk.
+    let count = largest_odd.max(up.min(2)).min(MAX_VOTERS).max(current);
     // Each round moves the best candidate of the zone with the fewest voters to the next position.
     for next in 0..count {
         let (chosen, rest) = candidates.split_at_mut(next);
@@ -82,7 +83,7 @@ mod tests {
     #[test]
     fn voters_are_spread_over_zones_and_then_stable() {
         for (zones, before, after) in [
-            ("aa", "L-", "L-"),
+            ("aa", "L-", "Lv"),
             ("aaaa", "Lvvv", "Lvvv"),
             ("aaaaaaa", "Lvv----", "Lvvvv--"),
             ("aaaa", "Lvx-", "Lv-v"),

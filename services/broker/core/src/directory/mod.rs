@@ -22,7 +22,7 @@ use imbl::OrdMap;
 use messaging::capture::CaptureIndex;
 use messaging::catalog::{
     Catalog, KafkaBroker, KeyHash, Placement, QueueEntry, StorageLimits, StreamsEntry,
-    SubscriptionEntry, Topic, TopicSettings,
+    SubscriptionEntry, Topic, TopicGrowth, TopicSettings,
 };
 use messaging::dispatch::LeasedMessage;
 use messaging::ids::{Epoch, Name, SessionId, SubscriptionId};
@@ -165,6 +165,7 @@ pub struct TopicHandle {
     pub key_hash: KeyHash,
     /// Every change of the settings also changes the version of `entry`.
     pub settings: TopicSettings,
+    pub(crate) growth: TopicGrowth,
     pub partitions: Vec<Arc<PartitionHandle>>,
     pub subscriptions: BTreeMap<Name, Arc<SubscriptionHandle>>,
     pub metrics: Destination,
@@ -476,6 +477,7 @@ impl TopicHandle {
             entry,
             key_hash: KeyHash::default(),
             settings: TopicSettings::default(),
+            growth: TopicGrowth::default(),
             partitions,
             subscriptions,
             metrics,

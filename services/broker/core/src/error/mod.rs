@@ -333,6 +333,12 @@ pub enum MessageError {
          delay messages; bind a queue instead"
     )]
     DelayInTopic(Name),
+    /// Not applied: the group keeps each key for its whole window, and has no room for another.
+    #[error(
+        "the memory for idempotency keys and deduplication IDs is full, and nothing was stored; \
+         retry when earlier ones have expired, or send larger batches"
+    )]
+    KeyLimit,
 }
 
 /// The partition or queue in which an error occurred. It displays as the prefix of a message.

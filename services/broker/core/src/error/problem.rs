@@ -119,6 +119,7 @@ impl MessageError {
             | Self::TooManyKeys { .. }
             | Self::StorageLimit { .. }
             | Self::MemoryLimit { .. }
+            | Self::KeyLimit
             | Self::Fenced { fenced: Fenced::TooMany, .. } => Code::LimitReached,
             Self::Fenced { fenced: Fenced::Stale { .. }, .. } | Self::TransactionState { .. } => {
                 Code::ProducerFenced
@@ -171,6 +172,7 @@ impl From<MessageError> for Problem {
                 .with("broker", broker)
                 .with("max", limit)
                 .with("value", used_bytes),
+            MessageError::KeyLimit => problem.with("limit", "idempotency_keys"),
             MessageError::RedriveRunning { id, .. } => problem.with("task", id),
             MessageError::QueueFull { queue, rejection }
             | MessageError::ExceedsCapacity { queue, rejection } => {

@@ -239,6 +239,7 @@ fn classify(error: &MessageError) -> Failure {
         MessageError::Log(LogError::Overloaded | LogError::Saturated, _) => Failure::Transient,
         MessageError::Log(LogError::Corrupt { .. }, _)
         | MessageError::StorageLimit { .. }
+        | MessageError::KeyLimit
         | MessageError::MemoryLimit { .. } => Failure::Permanent,
         MessageError::Log(..) => Failure::of_outage(error),
         _ => Failure::Rejected,

@@ -7,7 +7,7 @@ use messaging::ids::Name;
 use messaging::partition::{DedupBatch, Fenced, Producer};
 
 use super::Exchanges;
-use super::batcher::{PendingCopy, drop_unbound, finish, finish_stored};
+use super::batcher::{PendingCopy, drop_unbound, finish, finish_stored, finish_where};
 use super::dedup_plan::DedupPlan;
 use super::direct::Position;
 use super::ticket::Outcome;
@@ -15,6 +15,7 @@ use crate::directory::TopicHandle;
 use crate::error::{LogError, MessageError};
 use crate::features::Feature;
 use crate::topics::dedup_lookup::DedupLookup;
+use crate::topics::publish::partition_among;
 
 impl Exchanges {
     /// Records an outcome for every copy. A publish is atomic, so a batch with a message that the
@@ -29,6 +30,15 @@ impl Exchanges {
         let partition = topic.as_ref().and_then(|topic| topic.partition(number).ok());
         drop_unbound(&mut batch, partition.map(|partition| partition.id()));
         let Some(topic) = topic else { return };
+        let former_counts: Vec<u32> = topic.growth.former_counts(self.node.now_ms()).collect();
+        for partitions in former_counts {
+            let lookup = self.finish_former_duplicates(&topic, number, partitions, &mut batch);
+            if let Err(error) = Box::pin(lookup).await {
+                finish_where(&mut batch, &Outcome::of_error(error), |copy| {
+                    dedup_id(copy).is_some()
+                });
+            }
+        }
         let mut max_len = batch.len();
         let mut may_batch_ids = self.node.directory().supports(Feature::BatchedIds);
         while !batch.is_empty() {
@@ -55,6 +65,38 @@ impl Exchanges {
                 Err(error) => finish(&mut batch, len, &Outcome::of_error(error)),
             }
         }
+    }
+
+    /// Finishes the copies whose deduplication IDs another partition has stored while the topic had this
+    /// many `partitions`.
+    async fn finish_former_duplicates(
+        &self,
+        topic: &TopicHandle,
+        number: u32,
+        partitions: u32,
+        batch: &mut Vec<PendingCopy>,
+    ) -> Result<(), MessageError> {
+        let mut ids_by_partition: BTreeMap<u32, Vec<String>> = BTreeMap::new();
+        for copy in batch.iter() {
+            let Some(id) = dedup_id(copy) else { continue };
+            let envelope = topic_record(copy).envelope;
+            let Some(key) = &envelope.key else { continue };
+            let former = partition_among(topic, partitions, key, &envelope.attributes);
+            if former != number {
+                ids_by_partition.entry(former).or_default().push(id.to_owned());
+            }
+        }
+        for (former, ids) in ids_by_partition {
+            let offsets = self.router.run(topic.partition(former)?, DedupLookup { ids }).await?;
+            let offset_of = |copy: &PendingCopy| offsets.get(dedup_id(copy)?).copied();
+            for copy in batch.iter() {
+                let Some(id) = offset_of(copy) else { continue };
+                let position = Position { partition: Some(former), id, is_duplicate: true };
+                copy.ticket.tally.set_position(position);
+            }
+            finish_where(batch, &Outcome::Stored, |copy| offset_of(copy).is_some());
+        }
+        Ok(())
     }
 
     /// Appends one copy with a deduplication ID, or any number without.

@@ -104,11 +104,13 @@ impl RoutedBatch {
                 && let Ok(topic) = directory.topic(name)
             {
                 let keyless = publish::partition_for_key(&key.key, topic.partition_count());
+                let stored_key = key.clone().in_topic(&topic.growth, topic.partition_count());
                 let mut numbers = BTreeSet::new();
                 for message in self.for_topic(positions) {
                     let number = publish::partition_of(&topic, &message).unwrap_or(keyless);
                     if numbers.insert(number) {
-                        check.partitions.push(topic.partitions[number as usize].clone());
+                        let partition = topic.partitions[number as usize].clone();
+                        check.partitions.push((partition, stored_key.clone()));
                     }
                 }
             }

@@ -142,9 +142,12 @@ impl Idempotency {
         F: Future<Output = Result<T, E>>,
     {
         let Some(request) = request else { return Box::pin(execute(None)).await };
-        let Lookup { stored, is_supported } = self.lookup(request.response_id()).await?;
+        let Lookup { stored, is_supported, is_full } = self.lookup(request.response_id()).await?;
         if let Some(stored) = stored {
             return Ok(request.decode(&stored)?);
+        }
+        if is_full {
+            return Err(MessageError::KeyLimit.into());
         }
         let command_id = if is_supported { Some(request.command_id()) } else { None };
         let response = Box::pin(execute(command_id)).await?;
@@ -198,10 +201,13 @@ impl Idempotency {
             let query = move |machine: &CatalogMachine| Lookup {
                 stored: machine.state.request_values().get(id, now).cloned(),
                 is_supported: Feature::RequestIds.is_in(machine.state.min_version()),
+                is_full: machine.state.request_values().is_full(now),
             };
             let mut lookup = self.node.catalog.query(query).await.map_err(in_catalog)?;
             if lookup.stored.is_none() {
-                lookup.stored = self.unreplicated.lock().get(id, now).cloned();
+                let unreplicated = self.unreplicated.lock();
+                lookup.stored = unreplicated.get(id, now).cloned();
+                lookup.is_full |= unreplicated.is_full(now);
             }
             Ok(lookup)
         })
@@ -215,7 +221,7 @@ impl Idempotency {
     ) -> BoxFuture<'a, Result<Bytes, MessageError>> {
         Box::pin(async move {
             let now = self.node.now_ms();
-            let payload = Catalog::request_value_payload(now, id, value);
+            let payload = self.node.retaining_keys(Catalog::request_value_payload(now, id, value));
             // A purge must work on a full disk.
             let applied = self.node.catalog.propose_freeing(payload).await;
             let applied = applied
@@ -235,4 +241,6 @@ struct Lookup {
     stored: Option<Bytes>,
     /// Every broker supports request IDs.
     is_supported: bool,
+    /// There is no room for the response to a new request.
+    is_full: bool,
 }

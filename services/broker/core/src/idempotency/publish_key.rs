@@ -7,6 +7,7 @@
 //! **Invariant:** logs and snapshots contain the digests, so their derivation must not change.
 
 use bytes::Bytes;
+use messaging::catalog::TopicGrowth;
 use messaging::dedup;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
@@ -48,6 +49,11 @@ impl PublishKey {
         Self { key, digest: hasher.0.digest() }
     }
 
+    /// Returns the key as the partitions of a topic store it, for a publish that is split over `partitions`.
+    pub(crate) fn in_topic(self, growth: &TopicGrowth, partitions: u32) -> Self {
+        Self { key: growth.stored_key(self.key, partitions), digest: self.digest }
+    }
+
     /// Returns the key of a send to a queue or an exchange.
     pub fn of_jobs(key: String, jobs: &[NewJob]) -> Self {
         let mut hasher = RequestHasher::default();
@@ -76,7 +82,7 @@ pub(crate) fn keyed_payload(
 ) -> Bytes {
     let Some(PublishKey { key, digest }) = key else { return encode(None) };
     if compares_whole_requests(node) {
-        dedup::payload_with_digest(key, *digest, |stored| encode(Some(stored)))
+        node.retaining_keys(dedup::payload_with_digest(key, *digest, |stored| encode(Some(stored))))
     } else {
         encode(Some(key.clone()))
     }

@@ -24,7 +24,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct ReuseCheck {
     pub(crate) queues: Vec<Arc<QueueHandle>>,
-    pub(crate) partitions: Vec<Arc<PartitionHandle>>,
+    /// Each with the key in the form in which it stores it.
+    pub(crate) partitions: Vec<(Arc<PartitionHandle>, PublishKey)>,
 }
 
 impl ReuseCheck {
@@ -43,7 +44,7 @@ impl ReuseCheck {
                 queues.push(is_reused(router, queue, QueueKeyReuse(key.clone())));
             }
             let mut partitions = Vec::new();
-            for partition in &self.partitions {
+            for (partition, key) in &self.partitions {
                 if !router.is_down(partition) {
                     partitions.push(is_reused(router, partition, PartitionKeyReuse(key.clone())));
                 }

@@ -53,8 +53,11 @@ impl Idempotency {
             if lookup.stored.is_some() || !lookup.is_supported {
                 return Ok(Some(derived));
             }
-            let first =
-                self.store(plain.response_id().step(INCARNATION_STEP), &incarnation).await?;
+            let record = plain.response_id().step(INCARNATION_STEP);
+            if lookup.is_full && self.lookup(record).await?.stored.is_none() {
+                return Err(MessageError::KeyLimit);
+            }
+            let first = self.store(record, &incarnation).await?;
             Ok(Some(if *first == incarnation { plain } else { derived }))
         })
     }

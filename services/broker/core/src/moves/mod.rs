@@ -35,7 +35,7 @@
 //! | AMQP purges a queue | None |
 //! | REST or SQS purges a queue | The purge waits for the move. It then counts the message in `purged`. |
 //! | A topic is purged, or a subscription seeks | The request waits for the move. It then counts the message as dropped. |
-//! | A topic or subscription is deleted | The request waits for the move. It then deletes the message. |
+//! | A topic or subscription is deleted | The request waits for the move. It then stores the dead letters beyond the limits of their queue, or fails. It deletes the forwards, and the dead letters of a partition that has lost its quorum. |
 //! | Retention or compaction removes it from the topic | The subscription counts it as dropped. |
 //! | Its TTL ends | None |
 //! | The length limit is reached | None. A dead letter does not count as ready. While the blocked dead letters alone exceed the limit, the queue rejects sends. |
@@ -62,7 +62,7 @@
 //! waits for a route instead.
 //!
 //! Guarantees 5 and 6, retired queues and the rules for the length limit need entry version 14 on every
-//! broker.
+//! broker, and the dead letters of a deleted subscription need version 15.
 
 mod cycle;
 mod dead_letter;

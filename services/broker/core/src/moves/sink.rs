@@ -7,7 +7,9 @@ use consensus::GroupId;
 use messaging::frame::{self, Record, Records};
 use messaging::ids::{Millis, Name};
 use messaging::partition::MovedSources;
-use messaging::queue::{CyclicSend, Outgoing, QueueCommand, SendRejection, Source};
+use messaging::queue::{
+    CyclicSend, Outgoing, QueueCommand, SendRejection, Source, final_send_payload,
+};
 use messaging::routing::Destination;
 
 use crate::directory::{Directory, QueueHandle, TopicHandle};
@@ -241,6 +243,21 @@ pub(super) async fn store_in_queue(
     MoveProgress { count, error: None }
 }
 
+/// Stores all messages, whatever the limits of the queue.
+pub(super) async fn store_beyond_limits(
+    router: &Arc<Router>,
+    queue: &Arc<QueueHandle>,
+    mut moved: &[MovedMessage],
+) -> Result<(), MessageError> {
+    while !moved.is_empty() {
+        let MovedSend { messages, records } = MovedSend::new(moved.iter());
+        moved = &moved[messages.len()..];
+        let payload = final_send_payload(router.node.now_ms(), messages, &records);
+        send::propose(router, queue, payload, Deduplication::Keyed).await?;
+    }
+    Ok(())
+}
+
 /// Makes the rejection of a message permanent if even the empty queue has no room for it.
 fn unless_oversized(
     error: MessageError,
@@ -341,6 +358,7 @@ pub(super) const fn is_full(error: &MessageError) -> bool {
         MessageError::QueueFull { .. }
             | MessageError::StorageLimit { .. }
             | MessageError::MemoryLimit { .. }
+            | MessageError::KeyLimit
             | MessageError::TooManyKeys { .. }
     )
 }

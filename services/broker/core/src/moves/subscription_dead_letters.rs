@@ -10,11 +10,11 @@ use telemetry::trace::Span;
 
 use super::MoverHandle;
 use super::dead_letter::{DeadLetterMove, JOB_NAME, NO_DEAD_LETTER_QUEUE};
-use super::sink::Sink;
+use super::sink::{Sink, store_beyond_limits};
 use super::source::{Arrivals, MAX_BATCH, MoveOutcome, MoveSource, RoutedBatch, Routing};
 use super::subscription::LedSubscription;
 use crate::directory::PartitionHandle;
-use crate::error::MessageError;
+use crate::error::{LogError, MessageError};
 use crate::exchanges::Exchanges;
 use crate::losses::LossKind;
 use crate::route::OpContext;
@@ -36,16 +36,65 @@ impl SubscriptionDeadLetters {
         id: SubscriptionId,
         name: &Name,
     ) -> MoverHandle {
-        let topic = &ctx.handle.topic;
-        let subscription = LedSubscription::new(ctx, id, name);
-        let job = ctx.node().jobs.register_for(JOB_NAME, subscription.title());
-        let source = format!("topic/{topic}/subscription/{name}");
-        MoverHandle::spawn(
-            exchanges,
-            topic,
-            job,
-            Box::new(Self { subscription, source, target: name.clone() }),
-        )
+        let source = Self::new(ctx, id, name);
+        let job = ctx.node().jobs.register_for(JOB_NAME, source.subscription.title());
+        MoverHandle::spawn(exchanges, &ctx.handle.topic, job, Box::new(source))
+    }
+
+    fn new(ctx: &OpContext<PartitionHandle>, id: SubscriptionId, name: &Name) -> Self {
+        let source = format!("topic/{}/subscription/{name}", ctx.handle.topic);
+        Self { subscription: LedSubscription::new(ctx, id, name), source, target: name.clone() }
+    }
+
+    /// Moves all current dead letters, beyond the limits of their queue if necessary. The mover may store
+    /// them too, which the queue deduplicates.
+    pub(crate) async fn flush(
+        ctx: &OpContext<PartitionHandle>,
+        id: SubscriptionId,
+    ) -> Result<(), MessageError> {
+        let now = ctx.node().now_ms();
+        let collect = move |machine: &mut PartitionMachine| {
+            let mut leader = machine.state.subscription_mut(id)?;
+            leader.advance(now);
+            Some((
+                leader.all_dead_letters(),
+                leader.get().name().clone(),
+                leader.get().generation(),
+            ))
+        };
+        let Some((ids, name, generation)) = ctx.group.local(collect).await? else { return Ok(()) };
+        let mut source = Self::new(ctx, id, &name);
+        let mut ids = source.subscription.arrivals(ids, generation).ids;
+        while !ids.is_empty() {
+            let batch = &ids[..ids.len().min(MAX_BATCH)];
+            let RoutedBatch { messages, unread_from } = source.route(batch).await?;
+            let read = batch.partition_point(|id| unread_from.is_none_or(|unread| *id < unread));
+            if read == 0 {
+                return Err(LogError::UnexpectedReply.into());
+            }
+            ids.drain(..read);
+            source.store_final(messages).await?;
+        }
+        // A leader that was deposed meanwhile has forgotten its dead letters.
+        Ok(ctx.confirm().await?)
+    }
+
+    async fn store_final(&self, routed: Vec<(u64, Routing)>) -> Result<(), MessageError> {
+        let mut ids = Vec::new();
+        let mut messages = Vec::new();
+        for (id, routing) in routed {
+            if let Routing::To { message, .. } = routing {
+                ids.push(id);
+                messages.push(*message);
+            }
+        }
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let ctx = &self.subscription.ctx;
+        let queue = ctx.node().directory().queue(&self.target)?;
+        store_beyond_limits(&ctx.router, &queue, &messages).await?;
+        self.remove(ids, MoveOutcome::Stored).await
     }
 }
 

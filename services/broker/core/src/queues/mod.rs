@@ -13,7 +13,6 @@ pub(crate) mod stats;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use messaging::frame;
 use messaging::ids::{Name, RequestId};
 use messaging::queue::{QueueCommand, QueueReply};
 
@@ -52,7 +51,7 @@ impl Queues {
                 // After a timeout, the purge also removes the dead letters.
                 let _ = tokio::time::timeout(MOVE_WAIT, self.await_dead_letters(&queue)).await;
             }
-            let purge = frame::with_request(self.node.payload(&QueueCommand::Purge), request);
+            let purge = self.node.with_request(self.node.payload(&QueueCommand::Purge), request);
             match self.router.propose(&queue, purge, OnFullDisk::Allow, RequestScope).await? {
                 QueueReply::Purged(removed) => Ok(removed),
                 _ => Err(LogError::UnexpectedReply.into()),

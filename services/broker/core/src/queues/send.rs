@@ -169,6 +169,7 @@ pub(crate) async fn propose(
     deduplication: Deduplication,
 ) -> Result<Vec<SendReply>, MessageError> {
     let _permit = queue.admission.admit(payload.len()).await?;
+    let payload = router.node.retaining_keys(payload);
     let attempt = || router.propose_messages(queue, payload.clone(), deduplication, RequestScope);
     let mut reply = attempt().await?;
     // A new queue is visible shortly before its leader has logged its configuration.
@@ -186,6 +187,7 @@ pub(crate) async fn propose(
         QueueReply::Refused(rejection @ SendRejection::Priority { .. }) => {
             Err(MessageError::Priority(rejection))
         }
+        QueueReply::KeyLimit => Err(MessageError::KeyLimit),
         QueueReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
         _ => Err(LogError::UnexpectedReply.into()),
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use consensus::{GroupId, Term};
 use futures_util::future::BoxFuture;
-use messaging::frame::{self, Command, Record};
+use messaging::frame::{Command, Record};
 use messaging::ids::RequestId;
 use raft_node::{Group, QueryError, StateMachine};
 use serde::Serialize;
@@ -155,6 +155,8 @@ pub(crate) enum OpKind {
     DedupLookup,
     PrepareQuorumLoss,
     BulkRead,
+    KeyLookup,
+    FlushDeadLetters,
 }
 
 /// The replica that can execute an operation.
@@ -272,7 +274,7 @@ impl<H: GroupHandle, S> OpContext<H, S> {
         request: Option<RequestId>,
         on_full_disk: OnFullDisk,
     ) -> Result<<H::Machine as StateMachine>::Reply, LogError> {
-        let payload = frame::with_request(self.node().payload(command), request);
+        let payload = self.node().with_request(self.node().payload(command), request);
         Ok(propose_leading(&self.group, self.term()?, payload, on_full_disk).await?)
     }
 

@@ -154,7 +154,7 @@ impl Streams {
         let group = self.stream_group(path).await?.ok_or(StreamRejection::NoStream)?;
         let _storage_permit = self.admit(path, content).await?;
         let payload = frame::encode_with(self.node.now_ms(), command, content);
-        let mut payload = frame::with_request(payload, request);
+        let mut payload = self.node.with_request(payload, request);
         if request.is_some() && compares_whole_requests(&self.node) {
             payload = frame::with_min_version(payload, dedup::VERSION);
         }

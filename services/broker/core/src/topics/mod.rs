@@ -7,6 +7,7 @@ pub(crate) mod dedup_lookup;
 mod dry_run;
 pub mod fanout;
 pub mod fetch;
+pub(crate) mod former_partitions;
 pub mod incarnation;
 pub mod leader;
 pub mod offsets;

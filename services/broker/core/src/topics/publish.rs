@@ -128,15 +128,22 @@ impl Topics {
         let producer_id = producer.as_ref().map(|producer| producer.id.as_str());
         // A retry must reach the partition that remembers its producer or idempotency key.
         let dedup_key = producer_id.or(idempotency_key.as_ref().map(|key| key.key.as_str()));
-        let keyless = match dedup_key {
-            Some(dedup_key) => partition_for_key(dedup_key, topic.partition_count()),
-            None => self.next_partition(topic),
+        let partitions = match &idempotency_key {
+            Some(key) if producer.is_none() => {
+                self.partitions_for(topic, &key.key, &messages).await?
+            }
+            _ => topic.partition_count(),
+        };
+        let (keyless, deduplication) = match dedup_key {
+            Some(dedup_key) => (partition_for_key(dedup_key, partitions), Deduplication::Keyed),
+            None => (self.next_partition(topic), Deduplication::None),
         };
         // Such a batch can move to another partition if the chosen one is down.
         let is_unpinned = topic.partitions.len() > 1
             && dedup_key.is_none()
             && messages.iter().all(|message| message.key.is_none());
-        let mut parts = split(topic, messages, keyless, creator);
+        let idempotency_key = idempotency_key.map(|key| key.in_topic(&topic.growth, partitions));
+        let mut parts = split(topic, partitions, messages, keyless, creator);
         for part in &mut parts {
             part.prepare(topic)?;
         }
@@ -148,7 +155,7 @@ impl Topics {
         {
             let mut check = ReuseCheck::default();
             for part in &parts {
-                check.partitions.push(topic.partition(part.partition)?.clone());
+                check.partitions.push((topic.partition(part.partition)?.clone(), key.clone()));
             }
             check.run(&self.router, key).await?;
         }
@@ -156,8 +163,6 @@ impl Topics {
         let _storage_permit = self.storage_limiter.admit_to_topic(topic, &parts).await?;
         let _permit = topic.admission.admit(bytes).await?;
         let is_single_partition = parts.len() == 1;
-        let deduplication =
-            if dedup_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
         let now = self.node.now_ms();
         let mut payloads = parts.into_iter().map(|part| {
             let partition = part.partition;
@@ -264,7 +269,7 @@ impl Topics {
             None => limiter.admit_to_topic(topic, parts).await?,
         };
         let _permit = topic.admission.admit(part.records.len()).await?;
-        let payload = encode(part);
+        let payload = self.node.retaining_keys(encode(part));
         let retry = Retry::Here(Deduplication::Keyed);
         let receipt = self.append_to(topic, partition, payload, retry, &mut ServedBy::None).await?;
         if receipt.repeated.is_none() && receipt.appended.count > 0 {
@@ -473,6 +478,7 @@ pub(super) fn published(
             let result = result.unwrap_or(Published { first: Offset(0), count: 0 });
             Ok(PartitionReceipt { appended: appended(result), repeated: Some(highest) })
         }
+        PartitionReply::KeyLimit => Err(MessageError::KeyLimit),
         PartitionReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
         PartitionReply::Fenced(Fenced::TRANSACTION_STATE) => {
             Err(MessageError::TransactionState { partition })
@@ -508,7 +514,7 @@ pub(super) fn check_retention_of(
     keyless: u32,
 ) -> Result<(), MessageError> {
     let creator = Creator { traceparent: TraceContext::random().text(), tracestate: None };
-    for mut part in split(topic, messages.to_vec(), keyless, &creator) {
+    for mut part in split(topic, topic.partition_count(), messages.to_vec(), keyless, &creator) {
         part.prepare(topic)?;
     }
     Ok(())
@@ -525,10 +531,20 @@ pub(crate) fn partition_of_key(
     key: &str,
     attributes: &[(String, String)],
 ) -> u32 {
+    partition_among(topic, topic.partition_count(), key, attributes)
+}
+
+/// Like [`partition_of_key`], for a topic that has this many `partitions`.
+pub(crate) fn partition_among(
+    topic: &TopicHandle,
+    partitions: u32,
+    key: &str,
+    attributes: &[(String, String)],
+) -> u32 {
     let key = key_bytes(key, attributes);
     match topic.key_hash {
-        KeyHash::Murmur2 => kafka::partition_for_key(&key, topic.partition_count()),
-        _ => partition_for_key(key, topic.partition_count()),
+        KeyHash::Murmur2 => kafka::partition_for_key(&key, partitions),
+        _ => partition_for_key(key, partitions),
     }
 }
 
@@ -606,22 +622,23 @@ impl AsRef<Records> for Part {
     }
 }
 
-/// Groups messages by partition, in their original order. Those without a key go to the partition
-/// `keyless`.
+/// Spreads messages over the first `partitions`, in their original order. Those without a key go to the
+/// partition `keyless`.
 fn split(
     topic: &TopicHandle,
+    partitions: u32,
     messages: Vec<NewMessage>,
     keyless: u32,
     creator: &Creator,
 ) -> Vec<Part> {
-    let partitions = topic.partition_count();
     let mut parts: Vec<Part> = Vec::with_capacity(messages.len().min(partitions as usize));
     // Keys spread the messages over the partitions. Messages without one all go to the same.
     let bytes: usize = messages.iter().map(NewMessage::size_hint).sum();
     let is_keyed = messages.iter().any(|message| message.key.is_some());
     let capacity = if is_keyed { bytes / messages.len().min(partitions as usize) } else { bytes };
     for message in messages {
-        let partition = partition_of(topic, &message).unwrap_or(keyless);
+        let by_key = |key| partition_among(topic, partitions, key, &message.attributes);
+        let partition = message.key.as_deref().map_or(keyless, by_key);
         let (envelope, body) = message.envelope(creator);
         let index = match parts.binary_search_by_key(&partition, |part| part.partition) {
             Ok(index) => index,

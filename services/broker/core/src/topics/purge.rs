@@ -10,7 +10,7 @@ use erased::join_all;
 use futures_util::future::BoxFuture;
 use messaging::config::Start;
 use messaging::extension::{ExtensionCommand, Purge};
-use messaging::frame::{self, Records};
+use messaging::frame::Records;
 use messaging::ids::{Offset, RequestId};
 use messaging::partition::{PartitionReply, Published};
 use serde::{Deserialize, Serialize};
@@ -174,7 +174,7 @@ impl Op for PurgePartition {
         let _excludes_relocation = ctx.handle.route.relocation_lock.lock().await;
         let command = ExtensionCommand::Purge(self.build_command(&ctx).await?);
         let payload = command.payload(ctx.node().now_ms(), &Records::default());
-        let payload = frame::with_request(payload, self.request);
+        let payload = ctx.node().with_request(payload, self.request);
         let reply = propose_leading(&ctx.group, ctx.term()?, payload, OnFullDisk::Allow).await?;
         // Ordered messages may have waited behind the removed ones.
         ctx.handle.route.wake();

@@ -131,6 +131,7 @@ impl From<MessageError> for Fault {
             MessageError::QueueFull { .. }
             | MessageError::StorageLimit { .. }
             | MessageError::MemoryLimit { .. }
+            | MessageError::KeyLimit
             | MessageError::TooManyWaiting { .. } => Self::new(Code::RequestThrottled, error),
         }
     }

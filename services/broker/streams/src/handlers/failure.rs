@@ -137,9 +137,10 @@ impl From<StreamRejection> for Failure {
                     .with(EXPECTED_SEQ, HeaderValue::from(*expected))
                     .with(RECEIVED_SEQ, HeaderValue::from(*received))
             }
-            StreamRejection::Producers | StreamRejection::Streams | StreamRejection::Pieces => {
-                failure(StatusCode::TOO_MANY_REQUESTS, "LIMIT_REACHED")
-            }
+            StreamRejection::Producers
+            | StreamRejection::Streams
+            | StreamRejection::Pieces
+            | StreamRejection::KeyLimit => failure(StatusCode::TOO_MANY_REQUESTS, "LIMIT_REACHED"),
             StreamRejection::NotUnderstood => {
                 failure(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL")
             }

@@ -177,3 +177,23 @@ async fn storage_limit_rejects_captured_message() {
     .await;
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn message_id_deduplicates_after_partitions_are_added() {
+    let broker = start_capturing(&[("topics/t", "orders.*")]).await;
+    let publish = async |number: usize| {
+        let id = format!("Nats-Msg-Id: {number}");
+        request(&broker, &format!("orders.{number}"), &[&id], "order").await
+    };
+    let mut acknowledgements = Vec::new();
+    for number in 0..8 {
+        acknowledgements.push(publish(number).await);
+    }
+    broker.put("/v1/topics/t", json!({ "partitions": 5 })).await;
+    for (number, mut first) in acknowledgements.into_iter().enumerate() {
+        first["duplicate"] = true.into();
+        assert_eq!(publish(number).await, first);
+    }
+    assert_eq!(payloads(&broker.get(READ).await).len(), 8);
+    broker.stop().await;
+}

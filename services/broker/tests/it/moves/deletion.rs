@@ -1,5 +1,7 @@
 //! Deletions and purges of a source whose messages have not moved yet.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -111,5 +113,73 @@ fn removal_from_subscription_lets_dead_letters_and_forwards_move_first() {
             }
         }
         broker.stop().await;
+    });
+}
+
+/// Leaves one dead letter of the subscription `t/s` waiting for the queue `full`.
+async fn block_dead_letter(cluster: &Cluster, queue: Value) {
+    const SUBSCRIPTION: &str = "/v1/topics/t/subscriptions/s";
+    cluster.put(0, &path("full"), queue).await;
+    cluster.send_retrying(0, "/v1/queues/full/messages", "filler").await;
+    cluster.put(0, "/v1/topics/t", json!({})).await;
+    cluster.put(0, SUBSCRIPTION, json!({ "max_deliveries": 1, "dead_letter": "full" })).await;
+    for body in ["failed", "unread"] {
+        assert_eq!(cluster.send(0, "/v1/topics/t/messages", body).await.status(), 201);
+    }
+    let pull = json!({ "max": 1, "wait_seconds": 5 });
+    let pulled = cluster.post(0, &format!("{SUBSCRIPTION}/pull"), pull).await;
+    let nack = json!({ "ack_ids": [pulled["messages"][0]["ack_id"]] });
+    cluster.post(0, &format!("{SUBSCRIPTION}/nack"), nack).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+}
+
+async fn peek_full(cluster: &Cluster, node: usize) -> Vec<Value> {
+    let page = cluster.get(node, "/v1/queues/full/peek").await;
+    page["messages"].as_array().unwrap().clone()
+}
+
+#[test]
+fn deletion_of_subscription_or_topic_stores_blocked_dead_letter() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        for (deleted, changes_leader) in [
+            ("/v1/topics/t/subscriptions/s", false),
+            ("/v1/topics/t", false),
+            ("/v1/topics/t", true),
+        ] {
+            block_dead_letter(&cluster, json!({ "capacity": { "messages": 1 } })).await;
+            if changes_leader {
+                let next = &cluster.nodes[(cluster.leader_of_topic(0, "t").await + 1) % 3].name;
+                cluster.post(0, "/v1/cluster/transfer", json!({ "topic": "t", "to": next })).await;
+            }
+            let deletion = cluster.request(1, Method::DELETE, deleted).send_when_available().await;
+            assert!(deletion.status().is_success(), "{}", deletion.text().await.unwrap());
+            let messages = peek_full(&cluster, 0).await;
+            assert_eq!(data(&messages), ["filler", "failed"]);
+            assert!(messages[1].to_string().contains("topic/t/subscription/s"), "{messages:?}");
+            read(cluster.request(0, Method::DELETE, &path("full")).send_when_available().await)
+                .await;
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn deletion_of_topic_fails_while_dead_letter_queue_is_down() {
+    simulator::test(async |world| {
+        let mut cluster = Cluster::start(&world).await;
+        block_dead_letter(&cluster, json!({ "capacity": { "messages": 1 }, "replicas": 1 })).await;
+        let host = cluster.leader_of(0, "full").await;
+        let other = (host + 1) % 3;
+        cluster.nodes[host].stop().await;
+        let deletion = cluster.request(other, Method::DELETE, "/v1/topics/t").send_once().await;
+        let problem = deletion.unwrap().text().await.unwrap();
+        assert!(problem.contains("nothing was deleted"), "{problem}");
+
+        cluster.nodes[host].start().await;
+        read(cluster.request(other, Method::DELETE, "/v1/topics/t").send_when_available().await)
+            .await;
+        assert_eq!(data(&peek_full(&cluster, other).await), ["filler", "failed"]);
+        cluster.stop().await;
     });
 }

@@ -127,7 +127,8 @@ impl ClusterAdmin {
             self.node.manage(&CatalogCommand::SetUp { node, up: false }).await?;
         }
         for &node in lost {
-            self.drain_broker(node, true).await?;
+            // Once the broker is no member, the planner makes this a reducing drain.
+            self.node.manage(&CatalogCommand::SetDraining { node, on: true }).await?;
             let remove = MemberRequest::Remove { node, force: false };
             match self.node.groups.members(CATALOG).change(&remove).await {
                 Ok(_) | Err(MemberError::Unknown { .. }) => (),
