@@ -6,12 +6,13 @@
 //! | `clients` | The state that all clients share, and the time limit of the recovery |
 //! | `history`, `record` | The messages of one queue or topic, and their checker |
 //! | `rest`, `producer`, `consumer` | The clients of the native API |
-//! | `topics`, `queues`, `exchanges`, `dead_letters`, `drain`, `kafka` | The workloads |
+//! | `topics`, `queues`, `exchanges`, `dead_letters`, `drain`, `drain_creations`, `kafka` | The workloads |
 
 mod clients;
 mod consumer;
 mod dead_letters;
 mod drain;
+mod drain_creations;
 mod exchanges;
 mod history;
 mod kafka;
@@ -44,6 +45,7 @@ enum Workload {
     KafkaIdempotence,
     KafkaTransactions,
     Drain,
+    DrainCreations,
 }
 
 impl Workload {
@@ -61,6 +63,8 @@ impl Workload {
         selected.truncate(1 + rng.index(2));
         if rng.chance(1, 4) {
             selected.push(Self::Drain);
+        } else if rng.chance(1, 3) {
+            selected.push(Self::DrainCreations);
         }
         selected
     }
@@ -75,6 +79,7 @@ impl Workload {
             Self::KafkaIdempotence => kafka::idempotence::create(clients).boxed_local(),
             Self::KafkaTransactions => kafka::transactions::create(clients).boxed_local(),
             Self::Drain => drain::create(clients).boxed_local(),
+            Self::DrainCreations => drain_creations::create(clients).boxed_local(),
         }
     }
 
@@ -88,6 +93,7 @@ impl Workload {
             Self::KafkaIdempotence => kafka::idempotence::run(clients).boxed_local(),
             Self::KafkaTransactions => kafka::transactions::run(clients).boxed_local(),
             Self::Drain => drain::run(clients).boxed_local(),
+            Self::DrainCreations => drain_creations::run(clients).boxed_local(),
         }
     }
 }
