@@ -38,7 +38,7 @@ impl RestoredIds {
 
     /// Returns the new id of a group, which is the same in every call.
     pub fn assign(&mut self, old: GroupId, kind: &Kind) -> GroupId {
-        if matches!(kind, Kind::Queue { .. }) {
+        if !matches!(kind, Kind::Streams { .. }) {
             return old;
         }
         *self.assigned.entry(old).or_insert_with(|| {
@@ -59,9 +59,8 @@ impl Catalog {
 
     /// Converts a catalog from a backup into that of a new cluster whose only broker is `node`.
     ///
-    /// Partitions and stream groups get new ids, because ack ids, webhook ids, ETags and the
-    /// deduplication keys of dead letters combine the group id with an offset. Queues keep their
-    /// ids, to which dead letters refer.
+    /// Partitions and queues keep their ids, from which webhook ids and the deduplication keys of
+    /// dead letters derive. Stream groups get new ids, which invalidate their ETags.
     #[must_use]
     pub fn into_restored(self, node: NodeId, now: Millis) -> RestoredCatalog {
         let ids = self.restored_ids(now);
