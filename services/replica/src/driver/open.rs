@@ -245,7 +245,8 @@ fn resume_time(config: &Settings, clock: &Clock, engine: &dyn Engine, tail: &Tai
         unapplied.iter().flat_map(|decoded| &decoded.mutations).flat_map(|(_, record)| record);
     let has_expiries = records.any(|record| record.expires_at_ms.is_some())
         || !engine.expired(u64::MAX, 1).is_ok_and(|keys| keys.is_empty());
-    let resumed_ms = ClockFile::new(&config.base.data_dir, clock.clone()).resume();
+    let resumed = ClockFile::new(&config.base.data_dir, clock.clone()).resume_holding();
+    let resumed_ms = resumed.map(|resumed| resumed.service_ms);
     GroupTime::new(clock.clone(), resumed_ms.filter(|_| has_expiries))
 }
 

@@ -261,3 +261,21 @@ async fn keys_with_one_expiry_time_are_deleted_once_in_full_batches() {
     assert_eq!(expired.len(), BATCHES * api::replica::MAX_BATCH_OPERATIONS);
     node.stop().await;
 }
+
+#[tokio::test]
+async fn reboot_with_clock_far_ahead_expires_no_key_early() {
+    let dir = tempfile::tempdir().unwrap();
+    // A manual clock has no uptime, so each start looks like a reboot.
+    let clock = Clock::manual(1_800_000_000_000);
+    let running = node(dir.path(), &clock).await;
+    let put = http().put(format!("{}/v1/kv/session?ttl_seconds=600", running.url));
+    assert_eq!(send(put.body("v")).await.status, StatusCode::OK);
+    running.stop().await;
+
+    clock.advance(Duration::from_hours(48));
+    let running = node(dir.path(), &clock).await;
+    let url = format!("{}/v1/kv/session", running.url);
+    assert_eq!(send(http().get(&url)).await.text(), "v");
+    clock.advance(Duration::from_secs(600));
+    assert_eq!(send(http().get(&url)).await.code(), "key-not-found");
+}
