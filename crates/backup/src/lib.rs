@@ -126,7 +126,8 @@ enum Command {
 /// Parses the command line and executes the command.
 pub fn run() -> ExitCode {
     let line: Vec<_> = std::env::args_os().collect();
-    let Args { command, secrets_dir, mut shared } = Args::parse_from(&line);
+    let Args { command, secrets_dir, mut shared } =
+        Args::try_parse_from(&line).unwrap_or_else(|error| cli::output::exit_with_usage(&error));
     shared.join_endpoints(&line);
     let executing = Box::pin(async move {
         if let Some(directory) = secrets_dir {

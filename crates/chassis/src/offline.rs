@@ -3,7 +3,6 @@
 //! **Invariant:** neither command changes that directory.
 
 use std::error::Error;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -12,8 +11,8 @@ use storage::data_dir::{DataDirError, Manifest, RestoreTarget};
 use storage::{FileSystem as _, RealFileSystem};
 
 use crate::problem::chain;
+use crate::process::{print, print_usage};
 
-const USAGE: u8 = 2;
 const DAMAGED: u8 = 3;
 /// The copy of the report in a salvaged directory.
 const REPORT_FILE: &str = "salvage-report.txt";
@@ -105,10 +104,7 @@ pub fn run<D: OfflineData>(arguments: &[String]) -> Option<ExitCode> {
             let on_loss = if allow_incomplete { OnLoss::Accept } else { OnLoss::Fail };
             salvage::<D>(&data_dir, &to, on_loss)
         }
-        Err(error) => {
-            let _ = error.print();
-            Ok(ExitCode::from(if error.use_stderr() { USAGE } else { 0 }))
-        }
+        Err(error) => Ok(print_usage(&error)),
     };
     Some(outcome.unwrap_or_else(|error| {
         telemetry::note!("quartet-{}: {}", D::SERVICE, chain(&*error));
@@ -120,17 +116,16 @@ fn verify<D: OfflineData>(dir: &Path) -> Result<ExitCode, OfflineError> {
     let mut damage = check_manifest::<D>(dir)?;
     damage.extend(D::open(dir, &std::env::temp_dir())?.damage());
     if damage.is_empty() {
-        print(&format!("{} is intact\n", dir.display()));
-        return Ok(ExitCode::SUCCESS);
+        return Ok(print(&format!("{} is intact\n", dir.display()), ExitCode::SUCCESS));
     }
-    print(&format!(
+    let report = format!(
         "{}if other nodes have the data, start this node to repair it; otherwise run: quartet-{} \
          salvage --data-dir {} --to NEW_DIR\n",
         lines("damaged", &damage),
         D::SERVICE,
         dir.display()
-    ));
-    Ok(ExitCode::from(DAMAGED))
+    );
+    Ok(print(&report, ExitCode::from(DAMAGED)))
 }
 
 fn salvage<D: OfflineData>(
@@ -170,8 +165,8 @@ fn salvage<D: OfflineData>(
     let service = D::SERVICE;
     let to = to.display();
     let flags = flags.concat();
-    print(&format!("{report}start it with: quartet-{service} --data-dir {to}{flags}\n"));
-    Ok(ExitCode::SUCCESS)
+    let text = format!("{report}start it with: quartet-{service} --data-dir {to}{flags}\n");
+    Ok(print(&text, ExitCode::SUCCESS))
 }
 
 /// Rejects a directory that is not this service's, and returns the damage that its manifest shows.
@@ -191,9 +186,4 @@ fn check_manifest<D: OfflineData>(dir: &Path) -> Result<Vec<String>, OfflineErro
 
 fn lines(label: &str, texts: &[String]) -> String {
     texts.iter().flat_map(|text| [label, ": ", text, "\n"]).collect()
-}
-
-fn print(text: &str) {
-    // A closed pipe must not change the exit status.
-    let _ = std::io::stdout().write_all(text.as_bytes());
 }

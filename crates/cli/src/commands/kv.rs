@@ -8,6 +8,7 @@ use client::http::Reply;
 use client::request::{KeyRead, KeyWrite, Request};
 use serde_json::{Value, json};
 
+use super::pages::Pages;
 use super::replica::{item_text, readable_key};
 use super::{Session, content_type, json_argument, payload};
 use crate::cluster::Service;
@@ -121,9 +122,9 @@ struct ListArgs {
     /// List only keys that start with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Maximum number of keys per page.
-    #[arg(long, default_value = "100", value_name = "N")]
-    limit: u32,
+    /// List one page of at most this many keys. Default: all keys.
+    #[arg(long, value_name = "N")]
+    limit: Option<u32>,
     /// Cursor of the next page, exactly as the previous page printed it (`next` in JSON output).
     #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
     start: Option<String>,
@@ -347,39 +348,49 @@ fn show(session: &Session, key: &str, response: &Reply) -> anyhow::Result<()> {
 }
 
 async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result<()> {
+    /// The largest page that both stores return.
+    const PAGE_KEYS: u32 = 1000;
     let ListArgs { prefix, limit, start, keys_only, read_options } = args;
+    let page_keys = limit.unwrap_or(PAGE_KEYS);
     let mut table = Table::new(["KEY", "VALUE", "VERSION"]);
-    let next = match store {
-        Store::Coordinator => {
-            let options = ListOptions {
-                start,
-                limit: Some(limit.into()),
-                keys_only,
-                ..ListOptions::default()
-            };
+    let mut pages = Pages::new(if store == Store::Coordinator { "kvs" } else { "items" });
+    let mut next = start;
+    let mut revision = None;
+    loop {
+        if store == Store::Coordinator {
+            let options =
+                ListOptions { start: next, limit: Some(page_keys.into()), keys_only, revision };
             let request = session.coordinator()?.requests().list(prefix.as_bytes(), &options);
-            let request = read_options.add_to(request);
-            let Some(page) = session.call(request).await? else { return Ok(()) };
+            let response = http::send(read_options.add_to(request)).await?;
+            pages.add(http::json_value(&response)?);
+            let page = http::parse(&response)?;
             for kv in page.kvs {
                 let value = kv.value.as_ref().map_or_else(String::new, text);
                 table.row([text(&kv.key), truncate(&value), kv.mod_revision.to_string()]);
             }
+            revision = revision.or(Some(page.revision));
             // A shell would expand a leading tilde.
-            page.next.map(|cursor| cursor.replace('~', "%7E"))
-        }
-        Store::Replica => {
-            let request =
-                session.replica()?.list(prefix.as_bytes(), start.as_deref(), Some(limit as usize));
-            let page = session.call(read_options.add_to(request.keys_only(keys_only))).await?;
-            let Some(page) = page else { return Ok(()) };
+            next = page.next.map(|cursor| cursor.replace('~', "%7E"));
+        } else {
+            let request = session.replica()?.list(
+                prefix.as_bytes(),
+                next.as_deref(),
+                Some(page_keys as usize),
+            );
+            let response = http::send(read_options.add_to(request.keys_only(keys_only))).await?;
+            pages.add(http::json_value(&response)?);
+            let page = http::parse(&response)?;
             for item in page.items {
                 let value = item_text(&item);
                 table.row([readable_key(item.key), truncate(&value), item.version.to_string()]);
             }
-            page.next
+            next = page.next;
         }
-    };
-    table.print();
+        if next.is_none() || limit.is_some() {
+            break;
+        }
+    }
+    pages.print(session.output, &table)?;
     if let Some(next) = next {
         crate::output::note!("more keys follow; continue with --start {next}");
     }

@@ -9,7 +9,7 @@ use client::request::{Request, Response};
 
 use super::broker::print_placement;
 use super::settings::{Flags, Patch, Resource, only};
-use super::{Session, deliveries, input, long_poll_timeout, pair};
+use super::{IncompleteArgs, Session, deliveries, input, long_poll_timeout, pair};
 use crate::http::{self, HttpError};
 use crate::output::{self, Listing, Output, count, say};
 use crate::url::Segment;
@@ -17,7 +17,7 @@ use crate::url::Segment;
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicCommand {
     /// List topics.
-    Ls,
+    Ls(IncompleteArgs),
     /// Create a topic or change its settings.
     ///
     /// Only the settings that you pass are changed; all others keep their values.
@@ -26,6 +26,8 @@ pub(crate) enum TopicCommand {
     Show {
         /// Topic name.
         topic: Segment,
+        #[command(flatten)]
+        incomplete: IncompleteArgs,
     },
     /// Publish a message or a batch of messages.
     #[command(visible_alias = "pub")]
@@ -177,10 +179,15 @@ async fn create(session: &Session, args: &CreateArgs) -> anyhow::Result<()> {
 pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Result<()> {
     let broker = session.broker()?;
     match command {
-        TopicCommand::Ls => list(session, broker.topics()).await,
+        TopicCommand::Ls(incomplete) => {
+            let list = session.show(broker.topics(), print_list).await?;
+            check_partitions(&list.topics, incomplete)
+        }
         TopicCommand::Create(args) => create(session, &args).await,
-        TopicCommand::Show { topic } => {
-            show(session, &http::send(broker.topic(&topic).get()).await?)
+        TopicCommand::Show { topic, incomplete } => {
+            let response = http::send(broker.topic(&topic).get()).await?;
+            show(session, &response)?;
+            check_partitions(&[http::parse(&response)?], incomplete)
         }
         TopicCommand::Publish { topic, data, key, attributes, ndjson, idempotency_key } => {
             let payload = if ndjson { input::batch(&data)? } else { input::message(&data)? };
@@ -217,8 +224,7 @@ pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Res
     }
 }
 
-async fn list(session: &Session, request: Request<TopicList>) -> anyhow::Result<()> {
-    let Some(list) = session.call(request).await? else { return Ok(()) };
+fn print_list(list: &TopicList) {
     Listing::of(&list.topics)
         .column("TOPIC", |topic| &topic.name)
         .column("PARTITIONS", |topic| topic.partitions)
@@ -227,7 +233,6 @@ async fn list(session: &Session, request: Request<TopicList>) -> anyhow::Result<
         .column("SUBSCRIPTIONS", |topic| topic.subscriptions.join(", "))
         .print();
     list.topics.iter().for_each(note_partitions_down);
-    Ok(())
 }
 
 fn show(session: &Session, response: &Response<TopicView>) -> anyhow::Result<()> {
@@ -253,6 +258,18 @@ fn show(session: &Session, response: &Response<TopicView>) -> anyhow::Result<()>
     print_placement(&topic.placement);
     note_partitions_down(&topic);
     Ok(())
+}
+
+/// Fails if the counts of a topic leave out a partition.
+fn check_partitions(topics: &[TopicView], incomplete: IncompleteArgs) -> anyhow::Result<()> {
+    let down =
+        |topic: &TopicView| (topic.partitions as usize).saturating_sub(topic.partition_stats.len());
+    match topics.iter().map(down).sum::<usize>() as u64 {
+        0 => Ok(()),
+        down => {
+            incomplete.accept(format!("the counts omit {}", count(down, "unavailable partition")))
+        }
+    }
 }
 
 fn note_partitions_down(topic: &TopicView) {

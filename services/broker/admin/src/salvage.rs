@@ -10,7 +10,6 @@ use broker_core::encoding::timestamp::rfc3339;
 use broker_core::streams::{GROUPS, group_number};
 use bytes::Bytes;
 use chassis::clock::Clock;
-use chassis::clock_file::ClockFile;
 use chassis::offline::{OfflineData, OfflineError, SalvageReport};
 use consensus::{EntryKind, GroupId, Index, Membership, Term};
 use messaging::catalog::{CATALOG, Catalog};
@@ -35,8 +34,7 @@ impl OfflineData for BrokerData {
     const PARTS: &'static [&'static str] = &["wal", "snapshots"];
 
     fn open(dir: &Path, _: &Path) -> Result<Self, OfflineError> {
-        let resumed_ms = ClockFile::new(dir, Clock::system()).resume();
-        let cluster_time = resumed_ms.map(|ms| ClusterTime::start(Clock::system(), ms));
+        let cluster_time = ClusterTime::resume(Clock::system(), dir);
         Ok(Self { node: OfflineNode::open(dir)?, cluster_time })
     }
 

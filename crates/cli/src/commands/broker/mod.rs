@@ -65,6 +65,8 @@ pub(crate) enum BrokerCommand {
         /// New leader. Optional with --from.
         #[arg(long, value_name = "BROKER", required_unless_present = "from")]
         to: Option<String>,
+        #[command(flatten)]
+        incomplete: super::IncompleteArgs,
     },
     /// Start moving all replicas off a broker.
     ///
@@ -138,9 +140,12 @@ pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Re
                 .execute(requests.remove_member(&broker), &format!("removed broker {broker}"))
                 .await
         }
-        BrokerCommand::Transfer { topic, partition, queue, streams, from, to } => {
+        BrokerCommand::Transfer { topic, partition, queue, streams, from, to, incomplete } => {
             let body = TransferRequest { topic, partition, queue, streams, from, to };
-            transfer(session, requests.transfer(&body)).await
+            if session.show(requests.transfer(&body), print_transfer).await?.stayed.is_empty() {
+                return Ok(());
+            }
+            incomplete.accept("the broker still leads some groups")
         }
         BrokerCommand::Snapshot { file, stale } => snapshot::save(session, &file, stale).await,
         BrokerCommand::Drain { broker, reduce_replicas, wait } => {
@@ -254,16 +259,14 @@ async fn copy_limit(session: &Session, request: Request<CopyLimitResponse>) -> a
     Ok(())
 }
 
-async fn transfer(session: &Session, request: Request<Transferred>) -> anyhow::Result<()> {
-    let Some(done) = session.call(request).await? else { return Ok(()) };
-    match done.leader {
+fn print_transfer(done: &Transferred) {
+    match &done.leader {
         Some(leader) => say!("{leader} is the leader in term {}", or_dash(done.term)),
         None => say!("groups transferred: {}", done.moved),
     }
-    for skipped in done.stayed {
+    for skipped in &done.stayed {
         say!("group {} was not transferred: {}", skipped.group, skipped.reason);
     }
-    Ok(())
 }
 
 /// Prints the leader and the replicas of each group.

@@ -238,7 +238,6 @@ impl<'a> Change<'a> {
         let path = client::http::Path::fill(kind.route, &names)?;
         let method = if **kind == Kind::BINDING { Method::POST } else { Method::PUT };
         let call = session.client(kind.service)?.call(method, path).json(settings);
-        let call = call.repeat(resilience::retry::Repeat::Safe);
         call.send().await.map_err(HttpError::from)?;
         if self.generates_secret {
             note!(

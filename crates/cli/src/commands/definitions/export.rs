@@ -158,6 +158,10 @@ impl Document {
         for topic in list(broker.topics(), &Kind::TOPIC).await?.items {
             let name = name_of(&topic);
             let mut settings = portable(only(topic.clone(), crate::commands::topic::PUT_FIELDS));
+            // A broker of 0.4.0 omits this value, which is not the default of a new topic.
+            if settings["key_hash"].is_null() {
+                settings["key_hash"] = "fnv".into();
+            }
             // With a default retention, an omitted `retention` would not mean unlimited.
             if settings["retention"] == json!({}) && limits.default_retention.is_unlimited() {
                 settings = except(settings, &["retention"]);

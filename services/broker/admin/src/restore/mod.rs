@@ -32,9 +32,6 @@ use storage::data_dir::DataDirError;
 use destination::{Contents, Plan, Scope};
 use initial_cluster::ClusterOptions;
 
-/// Exit code for an invalid command line.
-const USAGE: u8 = 2;
-
 /// Create a data directory from a backup
 ///
 /// The directory belongs to a new cluster. With --initial-cluster, it gets only the replicas of one of
@@ -118,13 +115,7 @@ pub(crate) fn command() -> clap::Command {
 pub(crate) fn run(arguments: &[String], extract: fn(Extraction) -> ExitCode) -> ExitCode {
     let options = match Options::try_parse_from(arguments.iter().skip(1)) {
         Ok(options) => options,
-        Err(error) => {
-            return match error.print() {
-                _ if error.use_stderr() => ExitCode::from(USAGE),
-                Ok(()) => ExitCode::SUCCESS,
-                Err(_) => ExitCode::FAILURE,
-            };
-        }
+        Err(error) => return chassis::print_usage(&error),
     };
     restore(&options, extract).unwrap_or_else(|error| {
         let source =
