@@ -90,7 +90,8 @@ class Cleaner(CompactionTest):
             self.produce("deletes", [record])
         self.wait_for("deletes", [(1, b"kept", b""), (2, b"gone", None)])
         self.alter("deletes", {"delete.retention.ms": "0"})
-        self.wait_for("deletes", [(1, b"kept", b"")])
+        self.produce("deletes", records((b"later", b"1")))
+        self.wait_for("deletes", [(1, b"kept", b""), (3, b"later", b"1")])
 
         consumer = kafka.KafkaConsumer(bootstrap_servers=self.cluster.bootstrap)
         self.addCleanup(consumer.close)
@@ -101,10 +102,10 @@ class Cleaner(CompactionTest):
 
         def is_at_end():
             offsets.extend(record.offset for record in consumer.poll(100).get(partition, []))
-            return consumer.position(partition) == 3
+            return consumer.position(partition) == 4
 
         wait_until("kafka-python is at the end offset", is_at_end)
-        self.assertEqual((offsets, consumer.beginning_offsets([partition])), ([1], {partition: 0}))
+        self.assertEqual((offsets, consumer.beginning_offsets([partition])), ([1, 3], {partition: 0}))
 
     def test_minimum_lag_protects_records_with_recent_timestamps(self):
         self.create("versions", 1, PROMPT | {"min.compaction.lag.ms": str(HOUR_MS)})
@@ -222,6 +223,9 @@ class Failover(CompactionTest):
                 self.cluster.kill(node)
                 self.cluster.start(node)
         self.alter("state", {"delete.retention.ms": "0"})
+        # The tombstones of the last segment stay until a later write.
+        self.produce("state", records((b"last", b"1")))
+        latest[b"last"] = b"1"
         expected = sorted(without_tombstones(latest).items())
         read = self.reader()
         wait_until("only the latest values remain", lambda: len(read("state")) == len(expected))

@@ -53,7 +53,7 @@ impl MessageRestore<'_> {
         }
         let description = format!(
             "queue {target:?} no longer has {} that an earlier run restored, and ignores such \
-             duplicates for its dedup_window_seconds; to restore them again, use --if-exists replace or --as",
+             duplicates for 1 hour; to restore them again, use --if-exists replace or --as",
             count(absent, "message")
         );
         // Consumers can receive the messages of an interrupted run before a second run continues it.

@@ -77,6 +77,7 @@ impl Member {
             .map_err(StartError::from_error)?
             .completing_shares(restored_share::complete)
             .replacing_wildcard(&context.advertised_peer_address())
+            .with_peer_listener(config.base.peer_listen, context.peer_listen)
             .trusting(Arc::clone(&context.peer_trust));
         let host = Host {
             tasks: context.tasks.clone(),

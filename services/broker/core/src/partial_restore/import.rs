@@ -154,11 +154,10 @@ pub async fn into_queue(
         let Record { mut envelope, body } = record;
         let hash = |text: &str| stable_hash(text.as_bytes());
         let extension = extensions.next().unwrap_or_default();
+        let source_id = hash(dedup_prefix).wrapping_add(id.0) | RESTORED_ID_BIT;
         let mut source = None;
         if let Some(note) = &mut envelope.dead_letter {
             note.priority = extension.original_priority;
-            // A queue deduplicates a dead letter by its source instead of its deduplication ID.
-            let source_id = hash(dedup_prefix).wrapping_add(id.0) | RESTORED_ID_BIT;
             source = live_source(&directory, note, source_id).filter(|_| extension.has_source);
         }
         let mut delay_ms = broker.node.skew().to_service(due_ms).saturating_sub(now_ms);
@@ -173,9 +172,11 @@ pub async fn into_queue(
             priority,
             delay_ms: Some(delay_ms),
             ttl_ms,
-            dedup_id: Some(format!("{dedup_prefix}{}", id.0)),
+            dedup_id: None,
             group: group.map(|key| amqp::group_of(key, &envelope.attributes)),
-            source,
+            // A source takes one bit, so a backlog of any size leaves the deduplication IDs to clients.
+            // No group has the ID 0.
+            source: source.or(Some(Source { group: 0, subscription: 0, message: source_id })),
             dead_lettered: source.is_some(),
             correlation: envelope.attribute(CORRELATION_ID).map(hash),
         });

@@ -70,9 +70,9 @@ enum NotAppended {
 /// CloudEvents are accepted in binary, structured and batch mode. `x-attr-*` and `ce-*` headers
 /// become message attributes. The response is sent after the messages are durable.
 ///
-/// A retry with the same `Idempotency-Key` returns the first result for 5 minutes. Each partition
-/// remembers the latest 100,000 keys, so the window is shorter above about 300 keyed requests per
-/// second.
+/// A retry with the same `Idempotency-Key` returns the first result for 5 minutes. Above about
+/// 4,600 keyed requests per second to one partition, new keys get `429 limit-reached` until earlier
+/// ones expire.
 ///
 /// An idempotent producer has no such limit. It sends `x-producer-id`, `x-producer-epoch` and
 /// `x-producer-seq`, and numbers its requests to each partition from 0 in every epoch. A duplicate

@@ -181,8 +181,8 @@ async fn delete(
 /// become message attributes. The response is sent after the messages are durable.
 ///
 /// A retry with the same `Idempotency-Key` returns the first result for 5 minutes. A queue
-/// remembers the latest 100,000 idempotency keys and 1,000,000 deduplication ids, so both windows
-/// are shorter at high rates.
+/// holds about 1,400,000 idempotency keys and as many deduplication ids. New ones then get
+/// `429 limit-reached` until earlier ones expire.
 #[utoipa::path(post, path = "/v1/queues/{queue}/messages", tag = "queues",
     params(QueueParam, PublishQuery, DeliveryHeaders, SendHeaders),
     request_body(content(

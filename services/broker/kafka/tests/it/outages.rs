@@ -158,7 +158,7 @@ fn removed_broker_of_cluster_with_transactions_stays_listed_only_for_librdkafka(
         let search = FindCoordinatorRequest::default().key_type(TRANSACTION_KEY_TYPE);
         admin.call_version(search.key("billing".into()), 3).await;
 
-        cluster.post(0, "/v1/cluster/members/b3/drain", json!({})).await;
+        cluster.post(0, "/v1/cluster/members/b3/drain?reduce_replicas=true", json!({})).await;
         eventually("the broker is removed", async || {
             let removal = cluster.request(0, "DELETE".parse().unwrap(), "/v1/cluster/members/b3");
             matches!(removal.send_when_available().await.status().as_u16(), 204 | 404)

@@ -22,11 +22,11 @@ fn shares_have_groups_of_base_and_later_ones() {
         archive.catch_up(&(&old, 0)).await;
         old.stop().await;
 
-        // With two brokers, each group has one replica.
+        // With two brokers, each group has two replicas.
         let (new, reports) =
             start_shares(&world, &archive.stream(), 2, &["--archive-stream"]).await;
         for report in reports {
-            assert!(report.contains("this broker has 1 of 2 groups"), "{report}");
+            assert!(report.contains("this broker has 2 of 2 groups"), "{report}");
         }
         new.until(1, "/v1/queues/early/peek", |page| payloads(page) == ["first", "second"]).await;
         new.until(0, "/v1/topics/late/messages?from=earliest", |page| payloads(page) == ["third"])
