@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -39,13 +40,35 @@ class Fixture:
         )
 
 
+def restore_command(fixture: Fixture) -> list[str]:
+    """A restored broker must not be suspended, unless it was when its responses were recorded."""
+    is_broker = any(node.service == "broker" for node in fixture.nodes)
+    if not is_broker or "--suspend" in fixture.restore:
+        return fixture.restore
+    separator = ["--"] if fixture.restore[0] == "quartet-backup" else []
+    return [*fixture.restore, *separator, "--suspend=none"]
+
+
+def restore(fixture: Fixture, directory: Path) -> None:
+    run = partial(subprocess.run, cwd=directory, env=environment(), capture_output=True, text=True)
+    program, subcommand, *flags = restore_command(fixture)
+    if fixture.is_incomplete:
+        rejected = run([program, subcommand, *flags])
+        if rejected.returncode == 0 or "--allow-incomplete" not in rejected.stderr:
+            raise RuntimeError(f"{program} did not ask to accept the incomplete backup")
+        flags.insert(0, "--allow-incomplete")
+    result = run([program, subcommand, *flags])
+    if result.returncode != 0:
+        raise RuntimeError(f"{program} {subcommand} exited with status {result.returncode}:\n{result.stderr}")
+
+
 @contextmanager
 def opened(fixture: Fixture, archive: Path) -> Iterator[None]:
     """Runs the fixture's nodes on a copy of its data."""
     with tempfile.TemporaryDirectory() as directory:
         subprocess.run(["tar", "--no-same-owner", "-xzf", archive, "-C", directory], check=True)
         if fixture.restore:
-            subprocess.run(fixture.restore, cwd=directory, env=environment(), check=True, capture_output=True)
+            restore(fixture, Path(directory))
         with running(fixture.nodes, Path(directory)):
             yield
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from qa.compatibility.fixtures import Fixture
+from qa.compatibility.fixtures import Fixture, restore
 from qa.compatibility.reads import Read
 from qa.servers import Node, environment, running, succeed
 
@@ -70,14 +70,14 @@ def save_backup(directory: Path) -> None:
 def backup(cluster: Fixture, settings: str = "") -> Archived:
     """Returns the fixture of the saved backup, which must serve the same reads as its cluster."""
     node = replace(cluster.nodes[0], name="restored", settings=settings)
-    restore = [f"quartet-{node.service}", "restore", "--from", "backup", "--data-dir", node.name]
-    return replace(cluster, nodes=[node], restore=restore), ["backup"]
+    command = [f"quartet-{node.service}", "restore", "--from", "backup", "--data-dir", node.name]
+    return replace(cluster, nodes=[node], restore=command), ["backup"]
 
 
 def restored(cluster: Fixture, directory: Path, write: Callable[[], None], settings: str = "") -> Archived:
     """Restores the saved backup and writes to it, which leaves a gap in its revisions or offsets."""
     fixture, _ = backup(cluster, settings)
-    run(fixture.restore, directory)
+    restore(fixture, directory)
     with running(fixture.nodes, directory):
         write()
     return replace(fixture, restore=[]), names(fixture.nodes)
