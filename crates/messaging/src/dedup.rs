@@ -15,6 +15,8 @@ use crate::ids::{MessageId, Millis};
 /// This item is internal to Quartet.
 #[doc(hidden)]
 pub const VERSION: u8 = 14;
+/// The time for which the result of a publish or send is stored under its `Idempotency-Key`.
+pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
 /// Starts a key that has the digest of its request. No HTTP header can contain it.
 const DIGEST_PREFIX: char = '\x02';
 /// The number of hexadecimal digits of that digest.

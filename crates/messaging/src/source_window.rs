@@ -6,9 +6,52 @@
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Millis;
-use crate::queue::Source;
+use crate::ids::{Millis, SubscriptionId};
 use crate::snapshot::{self, SnapshotError, WITH_SOURCES};
+
+/// A message in another group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Source {
+    pub group: u64,
+    /// The subscription, and in the upper half its generation; 0 if it was a queue.
+    pub subscription: u64,
+    /// The message's id or offset.
+    pub message: u64,
+}
+
+impl Source {
+    /// Identifies a message that a subscription dead-letters. It includes the generation, so a
+    /// message that fails again after a seek is a new dead letter.
+    #[must_use]
+    pub const fn from_subscription(
+        group: u64,
+        id: SubscriptionId,
+        generation: u32,
+        message: u64,
+    ) -> Self {
+        // Subscription ids count from 1 and stay below 2^32.
+        Self { group, subscription: id.0 | (generation as u64) << 32, message }
+    }
+
+    /// The subscription that dead-lettered the message, or `None` if a queue did.
+    #[must_use]
+    pub fn subscription_id(self) -> Option<SubscriptionId> {
+        (self.subscription != 0).then_some(SubscriptionId(self.subscription & u64::from(u32::MAX)))
+    }
+
+    /// The value of [`MoveOrder::only`](crate::queue::MoveOrder::only) that selects the dead letters of a subscription. No group has
+    /// such an id, so a leader of an older release selects nothing.
+    #[must_use]
+    pub const fn subscription_selector(id: SubscriptionId) -> u64 {
+        1 << 63 | id.0
+    }
+
+    /// Returns true if `selector` is the source's group or selects its subscription.
+    pub(crate) fn matches(self, selector: u64) -> bool {
+        self.group == selector
+            || self.subscription_id().map(Self::subscription_selector) == Some(selector)
+    }
+}
 
 const WORDS_PER_BLOCK: usize = 8;
 const IDS_PER_BLOCK: u64 = 64 * WORDS_PER_BLOCK as u64;

@@ -7,8 +7,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::Catalog;
+use crate::dedup::IDEMPOTENCY_WINDOW_MS;
 use crate::ids::{Millis, Name};
-use crate::partition::IDEMPOTENCY_WINDOW_MS;
 
 /// The cluster version from which the catalog records former counts.
 const VERSION: u32 = 15;

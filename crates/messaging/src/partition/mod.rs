@@ -46,6 +46,7 @@ use crate::sparse::trailer;
 use crate::subscription::{Delivered, Position, Settle, Subscription};
 use crate::suspension::{mark_snapshot, split_mark};
 
+pub use crate::dedup::IDEMPOTENCY_WINDOW_MS;
 pub use crate::offset_index::keyed::{Key, Keyed, KeyedRecord, RetainedRecord};
 use crate::offset_index::offsets::Offsets;
 pub use crate::offset_index::spans::{Span, Spans};
@@ -76,8 +77,6 @@ pub use transactions::{
 };
 pub use visible::Visible;
 
-/// The time for which the result of a publish is stored under its `Idempotency-Key`.
-pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
 /// Starts an idempotency key that is the deduplication ID of one message. No HTTP header can contain it.
 ///
 /// A later publish with such a key gets [`PartitionReply::Repeated`], whatever its content.

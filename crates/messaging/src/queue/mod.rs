@@ -48,7 +48,7 @@ use crate::consumers::Registry;
 use crate::dedup::{IdempotentResult, Window};
 use crate::dispatch::{Dispatcher, LEVELS, Progress};
 use crate::frame::RecordSize;
-use crate::ids::{Epoch, MessageId, Millis, RequestId, SubscriptionId};
+use crate::ids::{Epoch, MessageId, Millis, RequestId};
 use crate::mutants::{self, Mutant};
 use crate::request_results::RequestResults;
 use crate::snapshot;
@@ -59,7 +59,9 @@ use batch_sequence::LatestBatches;
 use handover::Handover;
 use table::Table;
 
+pub use crate::dedup::IDEMPOTENCY_WINDOW_MS;
 pub use crate::redrive_task::{MAX_TASKS, MoveOrder, MoveState, MoveTask};
+pub use crate::source_window::Source;
 pub use apply::{QueueReply, SendRejection, SendReply};
 pub use batch_sequence::BatchSequence;
 pub use consumers::{Assignment, LinkPoll};
@@ -79,8 +81,6 @@ pub use redrive::{MAX_RATE, MoveBatch, MoveStep, NextMove};
 const MAX_DEDUP_IDS: usize = 1_000_000;
 /// The same for the results under an `Idempotency-Key`.
 const MAX_IDEMPOTENCY_KEYS: usize = 100_000;
-/// The time for which the result of a send is stored under its `Idempotency-Key`.
-pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
 /// The deduplication window for messages that are dead-lettered or redriven into a queue.
 pub const SOURCE_WINDOW_MS: u64 = 3_600_000;
 
@@ -162,50 +162,6 @@ pub struct Outgoing {
     pub dead_lettered: bool,
     /// The hash of a reply's correlation id, by which the requester finds it.
     pub correlation: Option<u64>,
-}
-
-/// A message in another group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
-    pub group: u64,
-    /// The subscription, and in the upper half its generation; 0 if it was a queue.
-    pub subscription: u64,
-    /// The message's id or offset.
-    pub message: u64,
-}
-
-impl Source {
-    /// Identifies a message that a subscription dead-letters. It includes the generation, so a
-    /// message that fails again after a seek is a new dead letter.
-    #[must_use]
-    pub const fn from_subscription(
-        group: u64,
-        id: SubscriptionId,
-        generation: u32,
-        message: u64,
-    ) -> Self {
-        // Subscription ids count from 1 and stay below 2^32.
-        Self { group, subscription: id.0 | (generation as u64) << 32, message }
-    }
-
-    /// The subscription that dead-lettered the message, or `None` if a queue did.
-    #[must_use]
-    pub fn subscription_id(self) -> Option<SubscriptionId> {
-        (self.subscription != 0).then_some(SubscriptionId(self.subscription & u64::from(u32::MAX)))
-    }
-
-    /// The value of [`MoveOrder::only`] that selects the dead letters of a subscription. No group has
-    /// such an id, so a leader of an older release selects nothing.
-    #[must_use]
-    pub const fn subscription_selector(id: SubscriptionId) -> u64 {
-        1 << 63 | id.0
-    }
-
-    /// Returns true if `selector` is the source's group or selects its subscription.
-    fn matches(self, selector: u64) -> bool {
-        self.group == selector
-            || self.subscription_id().map(Self::subscription_selector) == Some(selector)
-    }
 }
 
 /// The reason for removing messages from a queue.

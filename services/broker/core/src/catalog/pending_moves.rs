@@ -17,7 +17,6 @@ use super::CatalogAdmin;
 use crate::directory::{PartitionHandle, SubscriptionHandle, TopicHandle};
 use crate::error::{AdminError, MessageError, NotFound, Rejection};
 use crate::features::Feature;
-use crate::moves::SubscriptionDeadLetters;
 use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 
@@ -151,19 +150,4 @@ fn not_flushed(topic: &TopicHandle, cause: &MessageError) -> AdminError {
 
 /// Makes the leader of a partition store all dead letters of these subscriptions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct FlushDeadLetters(Vec<SubscriptionId>);
-
-impl Op for FlushDeadLetters {
-    const KIND: OpKind = OpKind::FlushDeadLetters;
-    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
-    const IDEMPOTENT: bool = true;
-    type On = PartitionHandle;
-    type Reply = ();
-
-    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
-        for id in self.0 {
-            Box::pin(SubscriptionDeadLetters::flush(&ctx, id)).await?;
-        }
-        Ok(())
-    }
-}
+pub(crate) struct FlushDeadLetters(pub(crate) Vec<SubscriptionId>);

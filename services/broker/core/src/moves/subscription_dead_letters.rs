@@ -13,11 +13,12 @@ use super::dead_letter::{DeadLetterMove, JOB_NAME, NO_DEAD_LETTER_QUEUE};
 use super::sink::{Sink, store_beyond_limits};
 use super::source::{Arrivals, MAX_BATCH, MoveOutcome, MoveSource, RoutedBatch, Routing};
 use super::subscription::LedSubscription;
+use crate::catalog::pending_moves::FlushDeadLetters;
 use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError};
 use crate::exchanges::Exchanges;
 use crate::losses::LossKind;
-use crate::route::OpContext;
+use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace::{self, MessageTracer};
 
@@ -48,7 +49,7 @@ impl SubscriptionDeadLetters {
 
     /// Moves all current dead letters, beyond the limits of their queue if necessary. The mover may store
     /// them too, which the queue deduplicates.
-    pub(crate) async fn flush(
+    async fn flush(
         ctx: &OpContext<PartitionHandle>,
         id: SubscriptionId,
     ) -> Result<(), MessageError> {
@@ -95,6 +96,21 @@ impl SubscriptionDeadLetters {
         let queue = ctx.node().directory().queue(&self.target)?;
         store_beyond_limits(&ctx.router, &queue, &messages).await?;
         self.remove(ids, MoveOutcome::Stored).await
+    }
+}
+
+impl Op for FlushDeadLetters {
+    const KIND: OpKind = OpKind::FlushDeadLetters;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
+    const IDEMPOTENT: bool = true;
+    type On = PartitionHandle;
+    type Reply = ();
+
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
+        for id in self.0 {
+            Box::pin(SubscriptionDeadLetters::flush(&ctx, id)).await?;
+        }
+        Ok(())
     }
 }
 
