@@ -72,7 +72,8 @@ fn commands_without_endpoint_skip_dead_or_hanging_local_node() {
     let cluster = Cluster::start(&["--replicas", "2"]);
     let data = cluster.data().to_str().unwrap();
     cluster.until(&["kv", "--store", "replica", "put", "color", "blue"]);
-    let get = ["kv", "--store", "replica", "get", "color"];
+    // The first node is the primary, without which no strong read is possible.
+    let get = ["kv", "--store", "replica", "get", "color", "--consistency", "eventual"];
     let second = format!("--endpoint=127.0.0.1:{}", cluster.port(16300));
     cluster.until(&[&[second.as_str()], &get[..]].concat());
     for fault in ["pause", "kill"] {

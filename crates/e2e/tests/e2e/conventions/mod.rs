@@ -193,21 +193,19 @@ impl Subject<'_> {
     async fn check_retries(&self) {
         let Resource { path, change, .. } = self.resource;
         let Reply { mut tag, body: stored, .. } = self.expect_value(3).await;
-        // A lease may belong to another client.
-        let repeated = if stored["lease"].is_null() { 200 } else { 412 };
+        // A lease may belong to another client, so the coordinator recognizes a retry only by its key.
+        let (repeated, reused) = if stored["lease"].is_null() { (200, 412) } else { (412, 422) };
         for (method, n, body) in [(Method::PUT, 2, self.settings(2)), (Method::PATCH, 3, change(3))]
         {
             let headers = [("if-match", tag.as_str()), ("idempotency-key", method.as_str())];
             let first = send(self.nodes[0], &method, path, headers, &body).await;
             let retry = send(self.nodes[0], &method, path, headers, &body).await;
-            assert_eq!((first.status, retry.status), (200, repeated), "{method} {path}: {retry:?}");
-            if repeated == 200 {
-                assert_eq!(retry.tag, first.tag, "{method} {path}");
-            }
+            assert_eq!((first.status, retry.status), (200, 200), "{method} {path}: {retry:?}");
+            assert_eq!(retry.tag, first.tag, "{method} {path}");
             // Without a key, the request may be that of another client.
             self.expect(412, method.clone(), "", Some(headers[0]), &body).await;
             let other = send(self.nodes[0], &Method::PUT, path, headers, &self.settings(1)).await;
-            assert_eq!(other.status, 412, "{path}: {other:?}");
+            assert_eq!(other.status, reused, "{path}: {other:?}");
             tag = self.expect_value(n).await.tag;
         }
         let headers = [("if-none-match", "*"), ("idempotency-key", "create")];
