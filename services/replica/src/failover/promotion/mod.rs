@@ -502,6 +502,21 @@ impl Promotion {
         done.await.map_err(|_| "the candidate did not catch up with the primary in time".to_owned())
     }
 
+    fn status_reply(&self) -> MemberReply {
+        // Read this before the view, so that a candidate that wins in between appears as
+        // primary.
+        let runs = self.campaign.has_precedence(self.clock.now());
+        let view = self.view.borrow();
+        let leads = matches!(view.role_state, RoleState::Primary { .. });
+        let follows = matches!(view.role_state, RoleState::Replica { connected: true, .. });
+        let last = to_wire(view.visible);
+        let filling = view.is_filling;
+        let impaired = self.disk.is_impaired() || view.failure().is_some() || self.is_stopping();
+        let epoch = view.epoch.0;
+        let committed_list = self.members.roster().committed().version;
+        MemberReply::Status { epoch, last, leads, follows, runs, filling, impaired, committed_list }
+    }
+
     /// Handles an election request from another member.
     pub(crate) async fn handle_request(&self, request: MemberRequest) -> MemberReply {
         let failed = |detail: String| MemberReply::Failed { detail };
@@ -521,30 +536,7 @@ impl Promotion {
         }
         let deadline = |wait_ms| self.clock.now() + Duration::from_millis(wait_ms);
         match request.operation {
-            MemberOp::Status => {
-                // Read this before the view, so that a candidate that wins in between appears as
-                // primary.
-                let runs = self.campaign.has_precedence(self.clock.now());
-                let view = self.view.borrow();
-                let leads = matches!(view.role_state, RoleState::Primary { .. });
-                let follows = matches!(view.role_state, RoleState::Replica { connected: true, .. });
-                let last = to_wire(view.visible);
-                let filling = view.is_filling;
-                let impaired =
-                    self.disk.is_impaired() || view.failure().is_some() || self.is_stopping();
-                let epoch = view.epoch.0;
-                let committed_list = self.members.roster().committed().version;
-                MemberReply::Status {
-                    epoch,
-                    last,
-                    leads,
-                    follows,
-                    runs,
-                    filling,
-                    impaired,
-                    committed_list,
-                }
-            }
+            MemberOp::Status => self.status_reply(),
             MemberOp::ConfirmLearner => self.confirm_learner(&request.from).await,
             MemberOp::Promise { epoch } | MemberOp::StaticPromise { epoch } => {
                 match self.promise(Epoch(epoch)).await {
