@@ -4,13 +4,11 @@ use std::io::{self, ErrorKind, Write as _};
 use std::process::ExitCode;
 
 /// Prints `text`, and returns `status`, or a failure if the text cannot be written.
-#[must_use]
 pub(crate) fn print(text: &str, status: ExitCode) -> ExitCode {
     finish(io::stdout().write_all(text.as_bytes()), status)
 }
 
 /// Prints the help, the version or the usage error with which clap has ended, and returns the exit code.
-#[must_use]
 pub fn print_usage(error: &clap::Error) -> ExitCode {
     let status = ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(u8::MAX));
     let printed = error.print();

@@ -86,7 +86,8 @@ async fn rejected_write_is_resent_unless_it_is_for_etcd_api() {
 
 #[tokio::test]
 async fn write_that_cannot_be_retried_gets_no_key() {
-    let cases: [(&str, fn(RequestBuilder) -> RequestBuilder); 5] = [
+    type Change = fn(RequestBuilder) -> RequestBuilder;
+    let cases: [(&str, Change); 5] = [
         ("POST /v1/queues/jobs/messages", |request| request),
         ("DELETE /v1/kv/a?prefix=true", |request| request),
         ("PUT /v1/kv/a", |request| request.header("if-match", "1")),
