@@ -163,7 +163,8 @@ class Deployment:
         if node.service == "coordinator":
             self.run_cli(node, "coordinator", "transfer", successor.name)
         elif node.service == "broker":
-            self.run_cli(node, "broker", "transfer", f"--from={node.name}", f"--to={successor.name}")
+            flags = [f"--from={node.name}", f"--to={successor.name}", "--allow-incomplete"]
+            self.run_cli(node, "broker", "transfer", *flags)
         elif self.call(successor, "GET", "/v1/replication")["role"] != "primary":
             self.run_cli(node, "replica", "demote", f"--to={successor.name}")
 

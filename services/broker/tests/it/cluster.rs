@@ -557,6 +557,23 @@ fn leadership_transfer_moves_leader() {
     });
 }
 
+#[test]
+fn transfer_of_all_groups_omits_queues_deleted_meanwhile() {
+    simulator::test(async |world| {
+        let cluster = Cluster::start(&world).await;
+        let queues: Vec<_> = (0..40).map(|number| format!("/v1/queues/q{number}")).collect();
+        for queue in &queues {
+            cluster.put(0, queue, json!({})).await;
+        }
+        let transfer = cluster.post(0, TRANSFER, json!({ "from": cluster.nodes[1].name }));
+        let deletions = queues.iter().map(|queue| cluster.request(0, Method::DELETE, queue).send());
+        let (done, deleted) = tokio::join!(transfer, join_all(deletions));
+        assert!(deleted.into_iter().all(|response| response.unwrap().status().is_success()));
+        assert!(done.get("stayed").is_none(), "{done}");
+        cluster.stop().await;
+    });
+}
+
 const TRANSFER: &str = "/v1/cluster/transfer";
 
 #[test]

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterAdmin, handover};
 use crate::directory::{AnyGroup, with_handle};
-use crate::error::{AdminError, LogError, MessageError};
+use crate::error::{AdminError, LogError, MessageError, NotFound};
 use crate::replicas::{CompletenessQuery, HostedGroup};
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 
@@ -76,7 +76,7 @@ impl ClusterAdmin {
     }
 
     /// Transfers leadership of every group that `from` leads: to `to`, or by default to the most
-    /// up-to-date voter.
+    /// up-to-date voter. The summary omits the groups that are deleted meanwhile.
     #[boxed]
     pub async fn transfer_all(&self, from: NodeId, to: Option<NodeId>) -> TransferSummary {
         let directory = self.node.directory();
@@ -94,9 +94,12 @@ impl ClusterAdmin {
                 Ok(Err(reason)) => {
                     summary.stayed.push((id, format!("{}: {reason}", handle.title())))
                 }
+                Err(MessageError::NotFound(NotFound::Topic(_) | NotFound::Queue(_))) => {}
                 Err(error) => summary.stayed.push((id, error.to_string())),
             }
         }
+        let current = self.node.directory();
+        summary.stayed.retain(|(id, _)| current.groups.contains_key(id));
         summary.stayed.sort_unstable();
         summary
     }
