@@ -566,9 +566,11 @@ fn transfer_of_all_groups_omits_queues_deleted_meanwhile() {
             cluster.put(0, queue, json!({})).await;
         }
         let transfer = cluster.post(0, TRANSFER, json!({ "from": cluster.nodes[1].name }));
-        let deletions = queues.iter().map(|queue| cluster.request(0, Method::DELETE, queue).send());
+        let deletions = queues
+            .iter()
+            .map(|queue| cluster.request(0, Method::DELETE, queue).send_when_available());
         let (done, deleted) = tokio::join!(transfer, join_all(deletions));
-        assert!(deleted.into_iter().all(|response| response.unwrap().status().is_success()));
+        assert!(deleted.into_iter().all(|response| response.status().is_success()));
         assert!(done.get("stayed").is_none(), "{done}");
         cluster.stop().await;
     });
